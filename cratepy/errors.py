@@ -251,6 +251,12 @@ class ResourceUnknown(CrateError):
     code, sqlstate, label = 4040, "42704", "ResourceNotFoundException"
 
 
+class ResizeFailed(CrateError):
+    """A table did not get another number of shards; it is as it was."""
+
+    code, sqlstate, label = 5000, "55000", "IllegalStateException"
+
+
 class PublicationUnknown(CrateError):
     code, sqlstate, label = 5000, "42704", "PublicationUnknownException"
 

@@ -612,3 +612,26 @@ ANALYSIS_CHARACTERS_MAX: Final = 128 * MIB
 ANALYZER_FILTERS_MAX: Final = 64
 #: An index that is built waits for an expression so many times as long as the statement that wrote the text.
 ANALYSIS_BUILD_PATIENCE: Final = 4.0
+
+# --- mirrors: resizes and subscriptions ------------------------------------------------------------------------------
+
+#: Rows, deletes and bytes in one page of a shard's changes; a single row may be bigger.
+CHANGE_PAGE_ROWS: Final = 65_536
+CHANGE_PAGE_BYTES: Final = 4 * MIB
+#: Pages that the mirrors of a node fetch and write at the same time, for resizes and for each subscription.
+MIRROR_PAGES_IN_FLIGHT: Final = 4
+#: A mirror that has all rows asks again after this time; later if those of a node would ask more often than so many times a second.
+MIRROR_POLL_S: Final = 0.25
+MIRROR_POLLS_PER_S: Final = 100
+#: Pauses of a mirror that meets an error; it tries for as long as it is wanted.
+MIRROR_RETRY_FIRST_S: Final = 0.02
+MIRROR_RETRY_MAX_S: Final = 2.0
+#: How often the progress of mirrors goes into the cluster state.
+MIRROR_CHECKPOINT_S: Final = 5.0
+#: A table stays sealed so long at most; then it is written again, for at least as long, before the next attempt.
+RESIZE_SEAL_S: Final = 5.0
+RESIZE_SEALS_MAX: Final = 20
+#: The primary terms of new shards begin so far above the old ones, so that no ``_seq_no`` and ``_primary_term`` mean two versions.
+RESIZE_TERM_GAP: Final = 1_000
+#: A running statement, or a subscriber that was away, finds its table after so many resizes.
+FORMER_IDENTITIES_KEPT: Final = 32

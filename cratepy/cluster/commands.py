@@ -11,7 +11,7 @@ from typing import Final, TypeVar, assert_never
 
 import msgspec
 
-from cratepy.cluster import allocation, full_disks, rerouting, restores, roles, snapshots, table_commands
+from cratepy.cluster import allocation, full_disks, rerouting, resizes, restores, roles, snapshots, table_commands
 from cratepy.errors import (
     AnalyzerUnknown,
     DependentObjects,
@@ -24,9 +24,11 @@ from cratepy.errors import (
 from cratepy.model.commands import (
     AbortSnapshot,
     AddColumns,
+    AdvanceResize,
     AllocateDelayed,
     AlterRole,
     AlterTableSettings,
+    BeginResize,
     BeginRestore,
     BeginSnapshot,
     ChangePrivileges,
@@ -53,6 +55,7 @@ from cratepy.model.commands import (
     MoveCopies,
     PutRepository,
     RenameTable,
+    ReportMirrors,
     RerouteShard,
     RetireNodes,
     RetryFailedShards,
@@ -132,6 +135,12 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
             return restores.begin_restore(state, command, avoided)
         case EndRestore(id=restore_id, reason=reason):
             return restores.end_restore(state, restore_id, reason)
+        case BeginResize():
+            return resizes.begin_resize(state, command, avoided)
+        case AdvanceResize():
+            return resizes.advance_resize(state, command)
+        case ReportMirrors(reports):
+            return resizes.note_checkpoints(state, reports)
         case DiskFilled(node_id, level):
             noted = full_disks.note_disk(state, node_id, level)
             # There may be room now for copies that no node could have.

@@ -99,6 +99,11 @@ def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot) -> ClusterSt
             f"[{snapshot.repository}:{snapshot.name}] Invalid snapshot name [{snapshot.name}], snapshot with the same name is "
             "already in-progress"
         )
+    snapshot = replace(
+        snapshot,
+        entries=tuple(map(state.current_uuid, snapshot.entries)),
+        relations=tuple(map(state.current_uuid, snapshot.relations)),
+    )
     return replace(state, snapshots={**state.snapshots, snapshot.id: snapshot})
 
 

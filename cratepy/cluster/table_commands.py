@@ -100,11 +100,12 @@ def drop_table(state: ClusterState, command: DropTable) -> ClusterState:
 
 
 def without_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
-    """Without these tables and their partitions, or without these partitions."""
+    """Without these tables and their partitions, or without these partitions; their hidden mirrors go with them."""
     definitions = [state.tables[uuid].definition for uuid in uuids]
     uuids = {*uuids, *(part for uuid in uuids for part in partitions_of(state, uuid).by_oid.values())}
+    uuids = {*uuids, *(mirror.uuid for mirror in _mirrors(state, (state.tables[uuid].definition for uuid in uuids)))}
     dropped = (*state.dropped, *(uuid for uuid in state.tables if uuid in uuids))
-    names = [definition.name for definition in definitions if definition.partition is None]
+    names = [definition.name for definition in definitions if definition.is_relation]
     return replace(
         state,
         roles=roles.forget_relations(state.roles, names) if names else state.roles,
@@ -114,7 +115,7 @@ def without_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
 
 
 def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
-    table = state.tables.get(command.table_uuid)
+    table = state.current(command.table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
     definition = table.definition
@@ -200,10 +201,10 @@ def _merged(name: str, known: DataType, new: DataType) -> DataType:
 
 
 def _with_definition(state: ClusterState, definition: TableDefinition) -> ClusterState:
-    return _with_definitions(state, (definition,))
+    return with_definitions(state, (definition,))
 
 
-def _with_definitions(state: ClusterState, definitions: Iterable[TableDefinition]) -> ClusterState:
+def with_definitions(state: ClusterState, definitions: Iterable[TableDefinition]) -> ClusterState:
     """The state with these instead of the definitions of the same uuids."""
     changed = {
         new.uuid: replace(state.tables[new.uuid], definition=replace(new, version=new.version + 1))
@@ -217,9 +218,15 @@ def _partitions(state: ClusterState, table: TableState) -> list[TableDefinition]
     return [state.tables[uuid].definition for uuid in uuids]
 
 
+def _mirrors(state: ClusterState, definitions: Iterable[TableDefinition]) -> list[TableDefinition]:
+    """The hidden mirrors of those that are being resized."""
+    resizes = (definition.running_resize for definition in definitions)
+    return [state.tables[resize.mirror_uuid].definition for resize in resizes if resize is not None]
+
+
 def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
     definition = command.definition
-    table = state.tables.get(definition.uuid)
+    table = state.current(definition.uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{definition.name}' unknown")
     known = table.definition
@@ -231,7 +238,7 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
     if known.is_closed is definition.is_closed:
         return _with_definition(state, definition)
     partitions = [replace(part, is_closed=definition.is_closed) for part in _partitions(state, table)]
-    return _with_definitions(state, (definition, *partitions))
+    return with_definitions(state, (definition, *partitions))
 
 
 def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterState:
@@ -239,16 +246,17 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
     if table is None:
         raise RelationUnknown(f"Relation '{command.name}' unknown")
     if command.partition:
-        if command.partition not in state.tables:
+        partition = state.current(command.partition)
+        if partition is None:
             raise PartitionUnknown(f"The partition of table '{command.name}' was dropped at the same time")
-        before = [state.tables[command.partition].definition]
+        before = [partition.definition]
     else:
         before = [table.definition, *(() if command.is_for_new else _partitions(state, table))]
     after = [_with_settings(definition, command.settings) for definition in before]
     different = [new for old, new in zip(before, after, strict=True) if new != old]
     if not different:
         return state
-    changed = _with_definitions(state, different)
+    changed = with_definitions(state, different)
     has_same_copies = all(old.replicas == new.replicas for old, new in zip(before, after, strict=True))
     return changed if has_same_copies else allocation.reroute(changed)
 
@@ -293,13 +301,14 @@ def rename_table(state: ClusterState, command: RenameTable) -> ClusterState:
             views={**others, str(target): replace(view, name=target)},
             roles=roles.rename_relation(state.roles, command.name, target),
         )
-    renamed = _with_definitions(state, _renamed(state, table, target))
+    renamed = with_definitions(state, _renamed(state, table, target))
     return replace(renamed, roles=roles.rename_relation(state.roles, command.name, target))
 
 
 def _renamed(state: ClusterState, table: TableState, name: RelationName) -> list[TableDefinition]:
     """A table and its partitions under another name."""
-    return [replace(definition, name=name) for definition in (table.definition, *_partitions(state, table))]
+    entries = (table.definition, *_partitions(state, table))
+    return [replace(definition, name=name) for definition in (*entries, *_mirrors(state, entries))]
 
 
 def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
@@ -315,7 +324,7 @@ def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
     source, target = found
     if source is not target:
         swapped = (*_renamed(state, source, command.target), *_renamed(state, target, command.source))
-        state = _with_definitions(state, swapped)
+        state = with_definitions(state, swapped)
     return without_tables(state, {target.definition.uuid}) if command.drops_source else state
 
 
@@ -374,5 +383,5 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
 
 
 def drop_partitions(state: ClusterState, command: DropPartitions) -> ClusterState:
-    uuids = {uuid for uuid in command.partitions if uuid in state.tables}
+    uuids = set(map(state.current_uuid, command.partitions)) & state.tables.keys()
     return without_tables(state, uuids) if uuids else state

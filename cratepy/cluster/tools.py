@@ -130,7 +130,7 @@ def shown_state(directory: NodeDirectory, log: StateLog) -> dict[str, Any]:
         "tables": {
             str(t.definition.name): _shown_table(state, uuid)
             for uuid, t in state.tables.items()
-            if t.definition.partition is None
+            if t.definition.is_relation
         },
         "settings": dict(state.settings_persistent),
         "shard_copies_on_disk": len(shards_on_disk(directory.path)),

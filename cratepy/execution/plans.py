@@ -10,6 +10,7 @@ from cratepy.errors import UnsupportedFeature
 from cratepy.execution.commands.alter_cluster import Steering
 from cratepy.execution.commands.passwords import run_role
 from cratepy.execution.commands.statements import Killer, explain, run_command, wants_no_rows
+from cratepy.execution.mirroring.mirror_service import MirrorService
 from cratepy.execution.results import Result
 from cratepy.execution.snapshots.service import SnapshotService
 from cratepy.execution.writes.copy_to import Exporter
@@ -40,6 +41,7 @@ from cratepy.model.plan import (
     QueryPlan,
     RefreshPlan,
     ResetPlan,
+    ResizePlan,
     RestoreSnapshotPlan,
     RolePlan,
     SetPlan,
@@ -66,6 +68,7 @@ class PlanExecutor:
         killer: Killer,
         steering: Steering,
         snapshots: SnapshotService,
+        mirrors: MirrorService,
         run_query: Callable[[QueryPlan, StatementContext], Awaitable[Result]],
         count: Callable[[RowCount], Awaitable[int]],
         value_of: Callable[[Expression, StatementContext], Any],
@@ -76,6 +79,7 @@ class PlanExecutor:
         self._killer = killer
         self._steering = steering
         self._snapshots = snapshots
+        self._mirrors = mirrors
         self._run_query = run_query
         self._count = count
         self._value_of = value_of
@@ -110,6 +114,8 @@ class PlanExecutor:
                 return await self._steering.run(plan, context)
             case PutRepositoryPlan() | CreateSnapshotPlan() | DropSnapshotPlan() | RestoreSnapshotPlan():
                 return await self._snapshots.execute(plan)
+            case ResizePlan():
+                return await self._mirrors.resizer.execute(plan)
             case KillPlan():
                 return await self._killer.kill(plan, context)
             case RolePlan():
@@ -149,7 +155,7 @@ class PlanExecutor:
 
     async def _check_empty(self, table_uuid: str, context: StatementContext) -> None:
         """Raises UnsupportedFeature if the table has rows. One that is written at this moment may still get some."""
-        table = self._cluster.state.tables.get(table_uuid)
+        table = self._cluster.state.current(table_uuid)
         if table is None:
             return
         await self._writes.refresh(RefreshPlan(tables=(table_uuid,)))

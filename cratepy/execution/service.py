@@ -42,6 +42,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.fast_path import Starter
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
+from cratepy.execution.mirroring.mirror_service import MirrorService
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.plans import PlanExecutor
 from cratepy.execution.replication.replicator import Replicator
@@ -131,6 +132,9 @@ class ExecutionService:
             durability=Durability(store),
             clock=clock,
         )
+        self._mirrors = MirrorService(
+            cluster=cluster, store=store, clock=clock, show_everywhere=self._replicator.show_everywhere
+        )
         self._refresher = Refresher(store=store, workers=self._workers, clock=clock, on_failed=self._keeper.on_failed)
         self._scrubber = Scrubber(store=store, clock=clock)
         self._killer = Killer(cluster=cluster, jobs=self._jobs)
@@ -165,6 +169,7 @@ class ExecutionService:
             killer=self._killer,
             steering=self.steering,
             snapshots=self._snapshots,
+            mirrors=self._mirrors,
             run_query=self.run_query,
             count=self._queries.count,
             value_of=self._value_of,
@@ -186,6 +191,7 @@ class ExecutionService:
             nursery.start_soon(self._replicator.run)
             nursery.start_soon(self._keeper.run)
             nursery.start_soon(self._snapshots.run)
+            nursery.start_soon(self._mirrors.run)
             nursery.start_soon(self._refresher.run)
             nursery.start_soon(self._scrubber.run)
             task_status.started()

@@ -257,7 +257,7 @@ def facts_for(state: ClusterState, user: str) -> CatalogFacts:
         tuple(
             t.definition
             for t in state.tables.values()
-            if t.definition.partition is None and access.sees(*_parts(t.definition.name))
+            if t.definition.is_relation and access.sees(*_parts(t.definition.name))
         ),
         tuple(view for view in state.views.values() if access.sees(*_parts(view.name))),
         state.roles,

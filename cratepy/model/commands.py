@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.model.mirrors import MirrorCheckpoint
 from cratepy.model.names import RelationName
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import JwtIdentity, Privilege, Role
@@ -332,6 +333,36 @@ class EndRestore(msgspec.Struct, frozen=True, tag_field="$", tag="end_restore", 
     reason: str = ""
 
 
+class BeginResize(msgspec.Struct, frozen=True, tag_field="$", tag="begin_resize", kw_only=True):
+    """Give a table or partition so many shards. A resize to another number that is running is given up."""
+
+    table_uuid: str
+    shards: int
+    mirror_uuid: str
+    started_ms: int
+
+
+class AdvanceResize(msgspec.Struct, frozen=True, tag_field="$", tag="advance_resize", kw_only=True):
+    """If the resize is still in this step: seal the table, open it again, or with a ``failure`` give up."""
+
+    mirror_uuid: str
+    step: int
+    failure: str = ""
+
+
+class MirrorReport(msgspec.Struct, frozen=True, array_like=True):
+    table_uuid: str
+    shard: int
+    primary_term: int
+    checkpoint: MirrorCheckpoint
+
+
+class ReportMirrors(msgspec.Struct, frozen=True, tag_field="$", tag="report_mirrors"):
+    """How far shards of mirrors have come. A mirror that has all rows of a sealed table takes its place."""
+
+    reports: tuple[MirrorReport, ...]
+
+
 Command = (
     CreateTable
     | DropTable
@@ -370,4 +401,7 @@ Command = (
     | EndSnapshot
     | BeginRestore
     | EndRestore
+    | BeginResize
+    | AdvanceResize
+    | ReportMirrors
 )

@@ -69,6 +69,7 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
             return found
     known, found = last[0] if last else ({}, {})
     gone, new = known.keys() - tables.keys(), tables.keys() - known.keys()
+    # A resized partition gets the uuid of its mirror, which is not new; but its former one is gone then.
     changed = {part.table_uuid for uuid in gone if (part := known[uuid].definition.partition) is not None}
     changed |= {part.table_uuid for uuid in new if (part := tables[uuid].definition.partition) is not None}
     if changed:
@@ -107,9 +108,11 @@ _FULL: Final[OrderedDict[str, tuple[TableDefinition, TableDefinition, TableDefin
 def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
     """By what the rows of an entry of the state are stored: of a partition the table's columns with its own shards and settings.
 
-    Its version rises with every change of either. The same object as long as neither has changed.
+    A hidden mirror has the columns of its source in the same way. The version rises with every change of either. The same object as long as neither has changed.
     """
     own = table.definition
+    if own.mirror_of is not None and own.is_hidden:
+        return put_together(full_definition(state, state.tables[own.mirror_of.uuid]), own)
     if own.partition is None:
         return own
     return put_together(state.tables[own.partition.table_uuid].definition, own)
@@ -131,6 +134,8 @@ def put_together(table: TableDefinition, own: TableDefinition) -> TableDefinitio
         is_closed=own.is_closed,
         partition=own.partition,
         restored_from=own.restored_from,
+        mirror_of=own.mirror_of,
+        resize=own.resize,
         version=table.version + own.version,
     )
     _FULL[own.uuid] = (table, own, full)
@@ -156,13 +161,27 @@ def shard_place(oid: int, shard: int) -> int:
 
 
 def locate(state: ClusterState, definition: TableDefinition, place: int) -> tuple[TableDefinition, int]:
-    """The definition and the number of the shard that a place of this table names. Raises PartitionUnknown if it was dropped."""
+    """The definition and the number of the shard that a place of this table names. Raises PartitionUnknown if it was dropped.
+
+    After a resize the definition has a uuid that the state has no more: see :func:`successor`.
+    """
     if not definition.partitioned_by:
         return definition, place
     uuid = partitions_of(state, definition.uuid).by_oid.get(place >> _SHARD_BITS)
-    if uuid is None:
-        raise PartitionUnknown(f"A partition of table '{definition.name}' was dropped at the same time")
-    return full_definition(state, state.tables[uuid]), place & _SHARD_MASK
+    if uuid is not None:
+        return full_definition(state, state.tables[uuid]), place & _SHARD_MASK
+    if place != NOWHERE:
+        for other in partitions_of(state, definition.uuid).by_oid.values():
+            for former in state.tables[other].definition.formerly:
+                if former.oid == place >> _SHARD_BITS:
+                    return replace(full_definition(state, state.tables[other]), uuid=former.uuid), place & _SHARD_MASK
+    raise PartitionUnknown(f"A partition of table '{definition.name}' was dropped at the same time")
+
+
+def successor(state: ClusterState, uuid: str) -> TableDefinition | None:
+    """The full definition of what a resize has put in the place of this table or partition; None if it is still there, or dropped."""
+    table = None if uuid in state.tables else state.current(uuid)
+    return None if table is None else full_definition(state, table)
 
 
 def place_of_id(state: ClusterState, definition: TableDefinition, row_id: str) -> int:

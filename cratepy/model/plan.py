@@ -256,6 +256,16 @@ class RolePlan(msgspec.Struct, frozen=True, tag_field="$", tag="role", kw_only=T
     password: Expression | None = None
 
 
+class ResizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="resize", kw_only=True):
+    """Another number of shards for a table or partition, after the other ``settings`` of the statement."""
+
+    table_uuid: str
+    shards: int
+    settings: Command | None = None
+    #: How long the statement waits for the end; None: as long as it takes. The resize goes on in any case.
+    timeout_ms: int | None = None
+
+
 class CreateTableAsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_as", kw_only=True):
     """CREATE TABLE AS: the command, and when the new table is there (and its primaries are), the insert."""
 
@@ -426,6 +436,7 @@ Plan = (
     | TransactionPlan
     | KillPlan
     | RolePlan
+    | ResizePlan
     | PutRepositoryPlan
     | CreateSnapshotPlan
     | DropSnapshotPlan

@@ -26,7 +26,7 @@ from cratepy.clock import Clock
 from cratepy.model.arrow import from_arrow
 from cratepy.model.bulk_routing import hashes_of_texts
 from cratepy.model.schema import TableDefinition
-from cratepy.model.subcolumns import known_key_part
+from cratepy.model.subcolumns import KeyPart, known_key_part
 from cratepy.model.types import DataType
 
 #: Below this many rows a Python loop is faster than the array operations.
@@ -198,6 +198,22 @@ def shards_of(
         return np.zeros(count, dtype=np.int64)
     factor = definition.routing_shards // definition.shards
     return routing_hashes(routings) % definition.routing_shards // factor
+
+
+def routing_column(definition: TableDefinition) -> KeyPart | None:
+    """The CLUSTERED BY column; None if rows are routed by ``_id``, as they are when the key is that column alone."""
+    name = definition.clustered_by
+    if name is None or name == "_id" or definition.primary_key == (name,):
+        return None
+    return known_key_part(definition, name)
+
+
+def possible_shards(ids: Sequence[str], definition: TableDefinition) -> tuple[list[int], list[int]]:
+    """Where the rows of these ids may be, as positions in ``ids`` and a shard for each: all shards if an id does not tell."""
+    if routing_column(definition) is None:
+        return list(range(len(ids))), shards_of(ids, definition).tolist()
+    count = definition.shards
+    return [position for position in range(len(ids)) for _ in range(count)], list(range(count)) * len(ids)
 
 
 def routing_hashes(routings: Sequence[str] | pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]]:

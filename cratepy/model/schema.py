@@ -12,6 +12,7 @@ import msgspec
 
 from cratepy.errors import SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
+from cratepy.model.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.names import RelationName
 from cratepy.model.search import AnalyzerDefinition, IndexDefinition, part_path
 from cratepy.model.snapshots import RestoreSource
@@ -112,6 +113,43 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     #: Columns and sub-columns in the order they came, by path, if that is not the order of :func:`column_paths`: a part that
     #: is added later comes last. It is what clients see as ordinal positions, and nothing else.
     ordinals: tuple[str, ...] = ()
+    #: Of a mirror: where its rows come from.
+    mirror_of: MirrorSource | None = None
+    resize: Resize | None = None
+    #: The last ``limits.FORMER_IDENTITIES_KEPT``, the newest at the end.
+    formerly: tuple[FormerIdentity, ...] = ()
+    #: Whether a publication has it.
+    is_published: bool = False
+
+    @property
+    def is_hidden(self) -> bool:
+        """Whether it is the mirror of a resize: no statement knows of it before it takes the place of its source."""
+        return self.mirror_of is not None and not self.mirror_of.subscription
+
+    @property
+    def is_relation(self) -> bool:
+        """Whether its name means this entry: it is neither a partition nor hidden."""
+        return self.partition is None and not self.is_hidden
+
+    @property
+    def running_resize(self) -> Resize | None:
+        return None if self.resize is None or self.resize.failure else self.resize
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether writes and reads by key wait, because shards of another number are about to take over."""
+        return self.resize is not None and self.resize.is_sealed
+
+    @property
+    def subscription(self) -> str:
+        """The name of the subscription that writes it; empty if users do."""
+        return "" if self.mirror_of is None else self.mirror_of.subscription
+
+    def detached(self) -> TableDefinition:
+        """Without its ties to other tables and clusters: what a copy of the table begins with."""
+        return msgspec.structs.replace(
+            self, mirror_of=None, resize=None, formerly=(), is_published=False, restored_from=None
+        )
 
     def column(self, name: str) -> ColumnDefinition | None:
         for column in self.columns:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.model.mirrors import MirrorCheckpoint
 from cratepy.model.names import RelationName
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import Role
@@ -62,13 +63,15 @@ class ShardCopy(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         return bool(self.replaces) or self.state == "leaving"
 
 
-class ShardRouting(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+class ShardRouting(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """The copies of one shard. ``in_sync`` are the allocation ids that hold every acknowledged write."""
 
     shard: int
     primary_term: int
     in_sync: tuple[str, ...]
     copies: tuple[ShardCopy, ...]
+    #: Of a shard of a mirror.
+    mirrored: MirrorCheckpoint | None = None
 
     @property
     def primary(self) -> ShardCopy | None:
@@ -154,6 +157,22 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     def table(self, name: RelationName) -> TableState | None:
         """The table of that name, no partition (linear in tables; ``sql`` keeps an index per state version)."""
         for table in self.tables.values():
-            if table.definition.partition is None and table.definition.name == name:
+            if table.definition.name == name and table.definition.is_relation:
                 return table
         return None
+
+    def current(self, uuid: str) -> TableState | None:
+        """The table or partition with this uuid, or the one that a resize has put in its place (linear in tables then)."""
+        found = self.tables.get(uuid)
+        if found is not None:
+            return found
+        for table in self.tables.values():
+            for former in table.definition.formerly:
+                if former.uuid == uuid:
+                    return table
+        return None
+
+    def current_uuid(self, uuid: str) -> str:
+        """The uuid of :meth:`current`; the given one if that was dropped."""
+        table = self.current(uuid)
+        return uuid if table is None else table.definition.uuid

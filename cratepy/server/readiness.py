@@ -45,11 +45,11 @@ def unready_reason(cluster: ClusterFacts, level: str) -> str | None:
     if wanted >= 2:
         for table in state.tables.values():
             for shard in table.routing:
-                if shard.primary is None:
+                if shard.primary is None and not table.definition.is_hidden:
                     return f"shard [{table.definition.name}][{shard.shard}] has no started primary"
     if wanted >= 3:
         for uuid, table in state.tables.items():
             health = table_health(state, uuid)
-            if health.missing_replicas:
+            if health.missing_replicas and not table.definition.is_hidden:
                 return f"table {table.definition.name} is missing {health.missing_replicas} replicas"
     return None

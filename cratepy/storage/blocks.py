@@ -45,10 +45,11 @@ def _read_null(row: int) -> None:
 class Layout:
     """The columns of a table as storage sees them: what each source is; a new one per definition."""
 
-    __slots__ = ("columns", "definition", "is_synchronous", "leaves", "types")
+    __slots__ = ("columns", "definition", "is_sealed", "is_synchronous", "leaves", "types")
 
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
+        self.is_sealed = definition.is_sealed
         #: Table setting ``translog.durability``: REQUEST (default) shows and acknowledges what is on the disk, ASYNC does not wait.
         self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"
         #: The leaves of object columns, by source.

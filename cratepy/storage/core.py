@@ -204,6 +204,12 @@ class ShardCore:
         if not self.terms or self.terms[-1][1] != primary_term:
             self.terms = with_term(self.terms, first_seq_no, primary_term)
 
+    def keep_deletes(self) -> None:
+        """Begin or stop keeping tombstones, as the definition says. Under the write lock."""
+        definition = self.layout.definition
+        is_wanted = definition.is_published or definition.running_resize is not None
+        self.tombstones.keep(is_wanted=is_wanted, next_seq_no=self.max_seq_no + 1)
+
     def new_file_id(self) -> bytes:
         return bytes.fromhex(self.clock.new_id().replace("-", ""))
 
@@ -237,7 +243,7 @@ class ShardCore:
         if self.failure is not None:
             raise ShardFailed(self.failure)
         if self.is_closed:
-            if not self.is_leading:
+            if not self.is_leading or self.layout.is_sealed:
                 raise StaleRouting(f"{self} does not lead any more")
             raise ShardFailed(f"{self} is closed")
 

@@ -101,7 +101,7 @@ class ShardLog:
         operation: str = "",
         refused: Sequence[tuple[int, Refusal]] = (),
     ) -> int:
-        """Log rows, or deletes if there are none (``versions``: one number stands for all); returns the bytes of the rows.
+        """Log rows, or deletes if there are none (``versions`` 1: no id had a row before); returns the bytes of the rows.
 
         ``is_awaited``: nobody is told before the next sync. Raises BadRequest: too big, not logged.
         """
@@ -122,7 +122,7 @@ class ShardLog:
             first_seq_no=first_seq_no,
             primary_term=primary_term,
             ids=ids,
-            versions=versions if isinstance(versions, int) or versions.count(1) < count else 1,
+            versions=versions,
             schema=schema,
             body=body,
             operation=operation,

@@ -57,6 +57,7 @@ def open_copy(
     core.tombstones = Tombstones(
         read_tombstones(files, directory, manifest.tombstones), known_from=manifest.deletes_known_from
     )
+    core.keep_deletes()
     core.state = ShardState(WriteBuffer(), None, recovery.open_segments(files, directory, manifest, core.cache))
     core.terms = manifest.terms
     # Of one that shall lead nobody has said yet what the others have, and its replay ends with a flush.

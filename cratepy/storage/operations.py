@@ -36,6 +36,10 @@ class WriteBatch:
     expected: Sequence[tuple[int, int] | None] | None = None
     #: Names the write, so that a repeat is known even by a copy that was not the primary then; empty: it is never repeated.
     operation: str = ""
+    #: A mirror copies it from another table; refused once the table is no mirror any more.
+    is_mirrored: bool = False
+    #: The ``_version`` that each row has there.
+    versions: Sequence[int] | None = None
 
     def __post_init__(self) -> None:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"

@@ -17,7 +17,6 @@ from cratepy.storage.history import LogReader
 from cratepy.storage.lineage import Lineage
 from cratepy.storage.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.tombstones import Tombstone
 
 
 class ShardReplication:
@@ -132,17 +131,3 @@ class ShardReplication:
     def may_have_forgotten(self, operation: str, *, since: float) -> bool:
         """Whether a named write that was sent first at this time may have been done without being known here any more."""
         return self._core.done.may_lack(operation, since=since)
-
-    def retain_from(self, seq_no: int | None) -> int | None:
-        """Keep deletes with this sequence number or a higher one, and only those; durable with the next flush.
-
-        Returns from where on they are really known: what happened before it was asked for is not. None: keep none.
-        """
-        core = self._core
-        with core.write_lock:
-            core.raise_if_unusable()
-            return core.tombstones.retain(seq_no, next_seq_no=core.max_seq_no + 1)
-
-    def tombstone(self, id: str) -> Tombstone | None:
-        """(seq_no, primary term, version) of the delete that was the id's last operation, if it is kept."""
-        return self._core.tombstones.by_id.get(id)

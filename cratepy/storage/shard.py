@@ -27,6 +27,7 @@ from cratepy.errors import ShardFailed
 from cratepy.model.schema import TableDefinition
 from cratepy.model.search import TextQuery
 from cratepy.storage.blocks import Layout
+from cratepy.storage.change_feed import ChangeFeed
 from cratepy.storage.columns import ColumnCache
 from cratepy.storage.confirmation import Confirmation
 from cratepy.storage.core import ShardCore
@@ -100,6 +101,7 @@ class Shard:
             following=following,
         )
         self.replication = ShardReplication(self._core, self._maintainer, follower)
+        self.changes = ChangeFeed(self._core, self._maintainer)
 
     # --- opening and closing -----------------------------------------------------------------------------------------
 
@@ -146,12 +148,18 @@ class Shard:
     def definition(self) -> TableDefinition:
         return self._core.layout.definition
 
+    @property
+    def is_sealed(self) -> bool:
+        """Whether shards of another number may have taken over: nothing is written here, and nothing may be read by key."""
+        return self._core.layout.is_sealed
+
     def update_definition(self, definition: TableDefinition) -> None:
         """New columns read as NULL in old rows; an older version than the one known is ignored."""
         assert definition.uuid == self.table_uuid
         with self._core.write_lock:
             if definition.version >= self._core.layout.definition.version:
                 self._core.layout = Layout(definition)
+                self._core.keep_deletes()
 
     # --- writing -----------------------------------------------------------------------------------------------------
 

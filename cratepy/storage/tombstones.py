@@ -1,20 +1,18 @@
-"""What was deleted, for as long as replication needs it: a late older operation on a row must not bring it back.
+"""The ids that were deleted from a shard, for the mirrors that read its changes (:mod:`cratepy.storage.change_feed`).
 
-In: the deletes of a copy, and from which sequence number on they are to be kept (the retention point: the lowest local
-checkpoint of the copies that may still send or miss something). Out: (seq_no, primary term, version) of a deleted id, and
-the point from which deletes are completely known. Without a retention point nothing is kept, and nothing costs anything.
+They are kept by every copy while the table is published or being resized. Otherwise nothing is kept, and nothing costs anything.
 
     file  magic (8) | format (u32) | msgpack array of [id, seq_no, primary term, version]; its checksum is the manifest's
 
 Flush writes what is kept beside the manifest; deletes after it are in the translog and come back by replay. Bounded: above
-``limits.TOMBSTONES_MAX`` the older half goes and the point rises, and who needs more has to copy files. Source of the rule:
-"tombstones kept until seq_no ≤ global checkpoint and in a commit", Elasticsearch's answer to its diverging replicas.
+``limits.TOMBSTONES_MAX`` the older half goes and the point rises, and who needs more has to copy all rows again.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -47,15 +45,18 @@ class Tombstones:
         #: All deletes with this sequence number or a higher one are known; None: none are kept.
         self.known_from = known_from
 
-    def retain(self, seq_no: int | None, *, next_seq_no: int) -> int | None:
-        """Keep deletes from ``seq_no`` on and no others; returns from where on they are really known. None: keep none."""
-        if seq_no is None:
+    def keep(self, *, is_wanted: bool, next_seq_no: int) -> None:
+        """Keep the deletes to come, with those that are kept already; or none."""
+        if not is_wanted:
             self.known_from = None
             self.by_id = {}
-            return None
-        self.known_from = max(seq_no, next_seq_no if self.known_from is None else self.known_from)
-        self._trim()
-        return self.known_from
+        elif self.known_from is None:
+            self.known_from = next_seq_no
+
+    def after(self, seq_no: int) -> list[tuple[str, int]]:
+        """Id and sequence number of the deletes behind this operation, oldest first."""
+        newer = takewhile(lambda entry: entry[1][0] > seq_no, reversed(self.by_id.items()))
+        return [(row_id, tombstone[0]) for row_id, tombstone in newer][::-1]
 
     def _trim(self) -> None:
         first = self.known_from

@@ -86,8 +86,15 @@ class ShardWriter:
             batch = replace(batch, ids=batch.ids.texts)
         with core.write_lock:
             core.raise_if_unusable()
-            if batch.primary_term != core.primary_term or not core.is_leading or core.held_until:
+            if (
+                batch.primary_term != core.primary_term
+                or not core.is_leading
+                or core.held_until
+                or core.layout.is_sealed
+            ):
                 self._begin_term(batch.primary_term)
+            if batch.is_mirrored and core.layout.definition.mirror_of is None:
+                raise StaleRouting(f"{core} is no mirror any more")
             if batch.operation:
                 done = core.done.find(batch.operation, position=core.log.position)
                 if done is not None:
@@ -97,6 +104,9 @@ class ShardWriter:
                 decision = self._decide(batch, first_seq_no, hashes)
             except SegmentDamaged as error:
                 raise core.damaged(error) from error
+            if batch.versions is not None:
+                is_all_new = decision.is_all_new and max(batch.versions) == 1
+                decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
             position = self._accept(batch, decision, first_seq_no, is_awaited=is_awaited)
         return WriteResult(position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
 
@@ -128,7 +138,7 @@ class ShardWriter:
         core = self._core
         with core.write_lock:
             core.raise_if_unusable()
-            if primary_term != core.primary_term or not core.is_leading or core.held_until:
+            if primary_term != core.primary_term or not core.is_leading or core.held_until or core.layout.is_sealed:
                 self._begin_term(primary_term)
             state = core.state
             if operation and core.done.has(operation):
@@ -172,6 +182,8 @@ class ShardWriter:
         core = self._core
         if primary_term < core.primary_term or not core.is_leading:
             raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
+        if core.layout.is_sealed:
+            raise StaleRouting(f"{core} is being replaced by shards of another number")
         if core.held_until:
             if core.clock.monotonic() < core.held_until:
                 raise StaleRouting(f"{core} is being handed over to another node")
@@ -227,6 +239,8 @@ class ShardWriter:
             versions = [decision.versions[row] for row in decision.accepted]
             assert not isinstance(rows, PlainRow), "a single row is accepted or refused as a whole"
             rows = None if rows is None else rows.take(pa.array(decision.accepted, pa.int32()))
+        if not isinstance(versions, int) and not batch.is_mirrored and versions.count(1) == len(versions):
+            versions = 1  # A replay looks none of them up. A mirror may write a first version over itself.
         term = batch.primary_term
         try:
             size = core.log.append(
@@ -304,6 +318,8 @@ class ShardWriter:
                     primary_term=batch.primary_term,
                     expected=None if batch.expected is None else batch.expected[first:end],
                     operation=batch.operation and f"{batch.operation}/{first}",
+                    is_mirrored=batch.is_mirrored,
+                    versions=None if batch.versions is None else batch.versions[first:end],
                 ),
                 is_awaited=False,
             )

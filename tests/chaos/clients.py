@@ -52,6 +52,7 @@ class Clients:
         #: The first of each, in full.
         self.first_errors: dict[str, str] = {}
         self.successes = 0
+        self.compares_seq_nos = True
         self._failures: list[Exception] = []
         self._nodes, self._replicas, self._tables = nodes, tables, [*tables]
         self._numbers = itertools.count(1)
@@ -140,7 +141,7 @@ class Clients:
         calls: list[tuple[int, Callable[[], object]]] = [
             (20, lambda: client.read(register)),
             (12, lambda: client.write(register)),
-            (12, lambda: client.compare_and_set(register, "_seq_no", "_primary_term")),
+            (12 * self.compares_seq_nos, lambda: client.compare_and_set(register, "_seq_no", "_primary_term")),
             (12, lambda: client.compare_and_set(lasting, "_version")),
             (4, lambda: client.delete(register) if register[1] % _KEYS_PER_EPOCH not in _LASTING else None),
             (8, lambda: client.add(counter, is_upsert=chance.random() < 0.5)),

@@ -170,3 +170,19 @@ def test_snapshots_and_restores_that_do_not_fit_fail_with_the_reason_and_leave_n
     assert count(node) == 100_000
     node.sql(f"CREATE SNAPSHOT inside.s TABLE filled {waits}")
     assert node.sql("SELECT state FROM sys.snapshots WHERE repository = 'inside' ORDER BY 1")["rows"][-1] == ["SUCCESS"]
+
+
+def test_a_resize_without_room_is_given_up_and_the_table_keeps_its_rows(small: Cluster) -> None:
+    (node,) = small.nodes
+    node.sql("CREATE TABLE filled (id INT PRIMARY KEY, t TEXT) CLUSTERED INTO 1 SHARDS")
+    for part in range(6):
+        rows = [[100 * part + number, os.urandom(15_000).hex()] for number in range(100)]
+        node.sql("INSERT INTO filled VALUES (?, ?)", bulk_args=rows)
+        node.sql("OPTIMIZE TABLE filled")
+    with pytest.raises(SqlError, match="keeps its 1 shards and all its rows: a disk is full; make room"):
+        node.sql("ALTER TABLE filled SET (number_of_shards = 2)")
+    assert count(node) == 600
+    for _ in polls(30):
+        if free_bytes(node.data) > 8_000_000:
+            break
+    assert free_bytes(node.data) > 8_000_000

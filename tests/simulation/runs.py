@@ -209,7 +209,8 @@ def explore_nodes(seeds: int, *, seconds: float = NODES_S, is_told: bool = False
     tally.figures = (
         f"nodes {seeds:,} seeds, {sum(h.simulated_s for h in histories) / 3600:.1f} simulated hours, "
         f"{sum(h.messages for h in histories):,} messages, {sum(h.crashes for h in histories):,} crashes, "
-        f"{sum(h.acknowledged for h in histories):,} writes acknowledged, {sum(h.reads for h in histories):,} reads"
+        f"{sum(h.acknowledged for h in histories):,} writes acknowledged, {sum(h.reads for h in histories):,} reads, "
+        f"{sum(h.resizes for h in histories):,} resizes, {sum(h.restores for h in histories):,} restores"
     )
     if histories:
         slowest = max(histories, key=lambda history: history.recovered_s)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from tests.simulation.nodes.mutants import OF_CODE
 from tests.simulation.runs import explore_nodes, find_nodes_mutants
 
 
@@ -14,3 +17,8 @@ def test_a_broken_promise_is_found() -> None:
     """One that nearly every history finds; ``make sim ARGS=nodes-mutants`` looks for all."""
     tally = find_nodes_mutants(["a write is acknowledged before the replicas have it"], seeds=20)
     assert tally.failures == []
+
+
+@pytest.mark.parametrize("name", OF_CODE)
+def test_every_broken_rule_names_code_that_exists(name: str) -> None:
+    assert all(hasattr(where, what) for where, what, _ in OF_CODE[name])

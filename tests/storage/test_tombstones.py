@@ -1,4 +1,4 @@
-"""Deletes are remembered from the retention point on, across flushes, restarts and power cuts; and no others."""
+"""Deletes of a published table are remembered across flushes, restarts and power cuts; and no others."""
 
 from __future__ import annotations
 
@@ -9,63 +9,65 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import ShardFailed
+from cratepy.model.mirrors import HashRange
+from cratepy.storage.frames import HistoryTrimmed
 from cratepy.storage.tombstones import PREFIX
-from tests.storage.shards import delete, insert, open_shard
+from tests.storage.shards import delete, insert, open_shard, table
 from tests.storage.simulated_disk import SimulatedDisk
 
+PUBLISHED = table(is_published=True)
+ALL = HashRange(4, 0, 4)
 
-def test_without_a_retention_point_nothing_is_kept(tmp_path: Path) -> None:
+
+def test_nothing_is_kept_of_a_table_without_mirrors(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "")}))
     shard.write(delete("a"))
     shard.flush()
-    assert shard.replication.tombstone("a") is None
     assert not list((tmp_path / "s").glob(f"{PREFIX}*"))
 
 
-def test_a_delete_is_known_until_the_point_passes_it_or_the_row_is_back(tmp_path: Path) -> None:
+def test_a_delete_is_known_until_the_row_is_back_or_the_table_is_published_no_more(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({f"k{i}": (i, "") for i in range(5)}))
-    assert shard.replication.retain_from(0) == 5, "what was deleted before it was asked for is not known"
+    shard.update_definition(PUBLISHED)
+    cursor = shard.changes.read(None, ALL).cursor
     shard.write(delete("k1", "k2"))
     shard.write(delete("k3"))
-    assert [shard.replication.tombstone(f"k{i}") for i in range(4)] == [None, (5, 1, 2), (6, 1, 2), (7, 1, 2)]
+    assert shard.changes.read(cursor, ALL).deleted == ["k1", "k2", "k3"]
     shard.write(insert({"k2": (9, "")}))
-    assert shard.replication.tombstone("k2") is None
-    assert shard.replication.retain_from(7) == 7
-    assert [shard.replication.tombstone(f"k{i}") for i in range(4)] == [None, None, None, (7, 1, 2)]
-    assert shard.replication.retain_from(3) == 7, "what was forgotten does not come back"
-    assert shard.replication.retain_from(None) is None
-    assert shard.replication.tombstone("k3") is None
+    assert shard.changes.read(cursor, ALL).deleted == ["k1", "k3"]
+    shard.update_definition(table())
+    shard.update_definition(PUBLISHED)
+    with pytest.raises(HistoryTrimmed):
+        shard.changes.read(cursor, ALL)
 
 
 def test_tombstones_survive_flush_restart_and_power_cut() -> None:
     directory = Path("/data/indices/table-1/0/copy-1")
     disk = SimulatedDisk()
-    shard = open_shard(directory, files=disk)
-    shard.replication.retain_from(0)
+    shard = open_shard(directory, files=disk, definition=PUBLISHED)
     shard.write(insert({"a": (1, ""), "b": (2, ""), "c": (3, "")}))
+    cursor = shard.changes.read(None, ALL).cursor
     shard.write(delete("a"))
     shard.flush()
     shard.write(delete("b"))
     shard.sync()
     disk.power_cut(random.Random(1))
-    again = open_shard(directory, files=disk, create=False)
-    assert [again.replication.tombstone(key) for key in "abc"] == [(3, 1, 2), (4, 1, 2), None]
-    assert again.replication.retain_from(4) == 4
-    assert again.is_unflushed
-    again.flush()
+    again = open_shard(directory, files=disk, create=False, definition=PUBLISHED)
+    assert again.changes.read(cursor, ALL).deleted == ["a", "b"]
+    assert len([name for name in disk.names(directory) if name.startswith(PREFIX)]) == 1
+    again.verify()
+    again.scrub()
     again.close()
     third = open_shard(directory, files=disk, create=False)
-    assert [third.replication.tombstone(key) for key in "abc"] == [None, (4, 1, 2), None]
-    assert len([name for name in disk.names(directory) if name.startswith(PREFIX)]) == 1
-    third.verify()
-    third.scrub()
+    assert third.is_unflushed
+    third.flush()
+    assert not [name for name in disk.names(directory) if name.startswith(PREFIX)]
 
 
 def test_a_damaged_file_of_tombstones_is_refused(tmp_path: Path) -> None:
-    shard = open_shard(tmp_path / "s")
-    shard.replication.retain_from(0)
+    shard = open_shard(tmp_path / "s", definition=PUBLISHED)
     shard.write(insert({"a": (1, "")}))
     shard.write(delete("a"))
     shard.flush()
@@ -87,14 +89,12 @@ def test_a_damaged_file_of_tombstones_is_refused(tmp_path: Path) -> None:
 
 def test_their_number_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TOMBSTONES_MAX", 10)
-    shard = open_shard(tmp_path / "s")
-    shard.replication.retain_from(0)
+    shard = open_shard(tmp_path / "s", definition=PUBLISHED)
+    cursors = []
     for number in range(30):
         shard.write(insert({f"k{number}": (number, "")}))
+        cursors.append(shard.changes.read(None, ALL).cursor)
         shard.write(delete(f"k{number}"))
-    known_from = shard.replication.retain_from(0)
-    assert known_from is not None
-    assert known_from > 30
-    kept = [number for number in range(30) if shard.replication.tombstone(f"k{number}")]
-    assert 5 <= len(kept) <= 10
-    assert kept == [number for number in range(30) if 2 * number + 1 >= known_from]
+    assert shard.changes.read(cursors[25], ALL).deleted == [f"k{number}" for number in range(25, 30)]
+    with pytest.raises(HistoryTrimmed):
+        shard.changes.read(cursors[19], ALL)

@@ -185,7 +185,8 @@ class KeyReads:
         found = await self._reader.read(
             prepared.definition, keys.ids, keys.shards, prepared.sources, for_change=for_change
         )
-        rows = [row for row in found if row is not None]
+        # By id: after a resize every former shard that was asked for a row answers with it.
+        rows = list({key: row for key, row in zip(keys.ids, found, strict=True) if row is not None}.values())
         relation = prepared.relation
         if relation is None:
             return rows
@@ -239,7 +240,7 @@ class KeyReads:
                 return known
         leaf = key_read(plan)
         assert leaf is not None, "not a read by key"
-        table = tables.get(leaf.table_uuid)
+        table = self._cluster.state.current(leaf.table_uuid)
         if table is None:
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
         prepared = self._prepared[id(plan)] = _prepared(plan, leaf, table.definition)

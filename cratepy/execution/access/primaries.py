@@ -49,6 +49,8 @@ async def started_primary(
         return None
     if not is_started(cluster.state):
         known = routing(cluster.state)
+        if known is None and table_uuid in cluster.state.dropped:
+            return None
         if known is not None and (known.opening is None or known.opening.allocation_id != allocation_id):
             return None
         try:

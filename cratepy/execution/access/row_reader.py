@@ -26,9 +26,10 @@ from cratepy.execution.access.primaries import primary_now, started_primary
 from cratepy.execution.access.primary_routing import any_opening, primary_of, settled_after
 from cratepy.execution.durability import Durability
 from cratepy.execution.writes.requests import GET, ShardGet, ShardRows
-from cratepy.model.partitions import locate
+from cratepy.model.partitions import locate, successor
+from cratepy.model.routing import possible_shards
 from cratepy.model.schema import TableDefinition
-from cratepy.model.state import ShardCopy
+from cratepy.model.state import ClusterState, ShardCopy
 from cratepy.records import dataclass
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -121,10 +122,14 @@ class RowReader:
             if any_opening(state, ((definition.uuid, shard),)):
                 return None
             raise
+        except RelationUnknown:
+            if successor(state, definition.uuid) is not None:
+                return None
+            raise
         if primary.node_id != self._cluster.node_id:
             return None
         copy = self._store.shard(definition.uuid, shard)
-        if copy is None or copy.allocation_id != primary.allocation_id:
+        if copy is None or copy.allocation_id != primary.allocation_id or copy.is_sealed:
             return None
         if copy.confirmation is not None and not self._cluster.has_lease:
             return None  # Another copy may have become the primary: ``_read_shard`` waits until that is known.
@@ -211,7 +216,10 @@ class RowReader:
         definition, shard = wanted.definition, wanted.shard
         pending = [(definition.uuid, shard)]
         for _ in range(limits.ROUTING_RETRIES_MAX):
-            state = self._cluster.state
+            state = await self._wait_unsealed(definition)
+            resized = successor(state, definition.uuid)
+            if resized is not None:
+                return await self._read_resized(wanted, resized)
             try:
                 copy = self._local(definition, shard)
                 if copy is None:
@@ -228,6 +236,33 @@ class RowReader:
             with trio.move_on_after(limits.WRITE_RETRY_MAX_S):
                 await self._cluster.wait_for(settled_after(state, pending), timeout_s=limits.REQUEST_TIMEOUT_S)
         raise ShardUnavailable(f"[{definition.name}][{shard}] cannot be read: {last}") from last
+
+    async def _wait_unsealed(self, definition: TableDefinition) -> ClusterState:
+        """A sealed table may have been replaced already, and other nodes may write to its successor."""
+
+        def is_open(state: ClusterState) -> bool:
+            table = state.tables.get(definition.uuid)
+            return table is None or not table.definition.is_sealed
+
+        try:
+            await self._cluster.wait_for(is_open, timeout_s=limits.REQUEST_TIMEOUT_S)
+        except RequestTimeout:
+            raise ShardUnavailable(f"[{definition.name}] is being resized, and no master has finished that") from None
+        return self._cluster.state
+
+    async def _read_resized(self, wanted: WantedRows, resized: TableDefinition) -> list[Row | None]:
+        """Rows that were to be read from a shard of before a resize, from the shards that have them now."""
+        by_shard: dict[int, list[int]] = {}
+        for position, shard in zip(*possible_shards(wanted.ids, resized), strict=True):
+            by_shard.setdefault(shard, []).append(position)
+        found: list[Row | None] = [None] * len(wanted.ids)
+        for shard, positions in by_shard.items():
+            ids = [wanted.ids[position] for position in positions]
+            rows = await self._read_shard(WantedRows(resized, shard, ids, wanted.sources, wanted.for_change))
+            for position, row in zip(positions, rows, strict=True):
+                if row is not None:
+                    found[position] = row
+        return found
 
     async def _ask(self, primary: ShardCopy, wanted: WantedRows) -> list[Row | None]:
         definition, shard = wanted.definition, wanted.shard
@@ -246,7 +281,7 @@ class RowReader:
         """A few rows are answered at once if they are durable; all else is waited for by a task."""
         if len(request.ids) <= limits.GET_INLINE_KEYS:
             copy = primary_now(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
-            if copy is not None and (copy.confirmation is None or self._cluster.has_lease):
+            if copy is not None and not copy.is_sealed and (copy.confirmation is None or self._cluster.has_lease):
                 rows, unsynced = _wanted(copy, request).read(copy)
                 if not unsynced:
                     return _found(rows)
@@ -262,6 +297,8 @@ class RowReader:
             await self._cluster.wait_lease()
             if not copy.is_leading:
                 return ShardRows(status="stale")
+        if copy.is_sealed:
+            return ShardRows(status="stale")
         wanted = _wanted(copy, request)
         if len(request.ids) <= limits.GET_INLINE_KEYS:
             rows, unsynced = wanted.read(copy)

@@ -86,7 +86,9 @@ def needed_phases(phases: Sequence[Phase], state: ClusterState, context: Stateme
                 if scan.table_uuid in state.tables
                 for uuid in remaining_partitions(state, state.tables[scan.table_uuid].definition, scan, context)
             }
-            shards = tuple(source for source in phase.shards if not source.part_of or source.table_uuid in left)
+            shards = tuple(
+                source for source in phase.shards if not source.part_of or state.current_uuid(source.table_uuid) in left
+            )
             phase = msgspec.structs.replace(phase, shards=shards)
         needed.append(phase)
     return tuple(needed)

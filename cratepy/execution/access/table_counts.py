@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 
+import msgspec
 import trio
 
 from cratepy import limits
@@ -40,6 +41,8 @@ class TableCounts:
         silent: set[str] = set()
         for _ in range(limits.ROUTING_RETRIES_MAX):
             state = self._cluster.state
+            if leaf.table_uuid not in state.tables:
+                leaf = msgspec.structs.replace(leaf, table_uuid=state.current_uuid(leaf.table_uuid))
             wanted = [
                 (uuid, routing.shard)
                 for uuid in _readable(state, leaf)

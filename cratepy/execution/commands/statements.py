@@ -32,9 +32,11 @@ from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.model.commands import (
     AbortSnapshot,
     AddColumns,
+    AdvanceResize,
     AllocateDelayed,
     AlterRole,
     AlterTableSettings,
+    BeginResize,
     BeginRestore,
     BeginSnapshot,
     ChangePrivileges,
@@ -61,6 +63,7 @@ from cratepy.model.commands import (
     MoveCopies,
     PutRepository,
     RenameTable,
+    ReportMirrors,
     RerouteShard,
     RetireNodes,
     RetryFailedShards,
@@ -84,6 +87,7 @@ from cratepy.model.plan import (
     Plan,
     PutRepositoryPlan,
     QueryPlan,
+    ResizePlan,
     RestoreSnapshotPlan,
     RolePlan,
     StatementContext,
@@ -238,6 +242,9 @@ def affected(command: Command, before: ClusterState, after: ClusterState) -> int
             | EndSnapshot()
             | BeginRestore()
             | EndRestore()
+            | BeginResize()
+            | AdvanceResize()
+            | ReportMirrors()
         ):
             return UNKNOWN_ROWS
         case _:
@@ -334,6 +341,7 @@ def classification(plan: Plan) -> str:
             CommandPlan()
             | CreateTableAsPlan()
             | RolePlan()
+            | ResizePlan()
             | PutRepositoryPlan()
             | CreateSnapshotPlan()
             | DropSnapshotPlan()

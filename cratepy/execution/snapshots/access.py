@@ -60,11 +60,13 @@ class Repositories:
         store: ObjectStore
         if repository.type == "fs":
             path = self._places.directory(repository.name, str(settings["location"]))
-            store = DirectoryStore(path, writer=self._clock.new_id())
+            store = DirectoryStore(path, writer=self._clock.new_id(), files=self._places.files)
         elif repository.type == "url":
             directory = self._places.url_directory(repository.name, str(settings["url"]))
             store = (
-                RemoteStore(repository) if directory is None else DirectoryStore(directory, writer=self._clock.new_id())
+                RemoteStore(repository)
+                if directory is None
+                else DirectoryStore(directory, writer=self._clock.new_id(), files=self._places.files)
             )
             return SnapshotLibrary(store, is_indexed=directory is None)
         else:

@@ -55,7 +55,7 @@ def restore_command(
         name = _renamed(plan, one.table.name)
         uuid = new_id()
         source = None if one.table.partitioned_by else RestoreSource(restore_id, one.table.uuid)
-        made = replace(one.table, name=name, uuid=uuid, oid=0, version=1, restored_from=source)
+        made = replace(one.table.detached(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
         tables.append(
             RestoredTable(
                 definition=made,
@@ -68,7 +68,7 @@ def restore_command(
         for partition in one.partitions:
             assert partition.partition is not None
             part = replace(
-                partition,
+                partition.detached(),
                 name=name,
                 uuid=new_id(),
                 oid=0,

@@ -14,6 +14,7 @@ from urllib.parse import unquote, urlsplit
 
 from cratepy.errors import RepositoryFailed
 from cratepy.records import dataclass
+from cratepy.storage.filesystem import FileSystem
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,8 @@ class RepositoryPlaces:
 
     directories: tuple[Path, ...] = ()
     urls: tuple[str, ...] = ()
+    #: The disk that the directories are on; None: the operating system's.
+    files: FileSystem | None = None
 
     def directory(self, repository: str, location: str) -> Path:
         """Where an ``fs`` repository is; a relative location is below the first directory. Links are followed before it is judged."""

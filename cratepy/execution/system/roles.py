@@ -26,12 +26,12 @@ _SUPERUSER: Final = Role(name=SUPERUSER, is_user=True)
 def seen_by(user: str, local: LocalView) -> LocalView:
     """What the user may see of a node and its cluster state."""
     access = Access(local.state.roles, user)
-    if access.is_superuser:
+    if access.is_superuser and not any(table.definition.is_hidden for table in local.state.tables.values()):
         return local
     tables = {
         uuid: table
         for uuid, table in local.state.tables.items()
-        if access.sees(table.definition.name.schema, table.definition.name.name)
+        if not table.definition.is_hidden and access.sees(table.definition.name.schema, table.definition.name.name)
     }
     views = {key: view for key, view in local.state.views.items() if access.sees(view.name.schema, view.name.name)}
     schemas = tuple(filter(access.sees, local.state.schemas))

@@ -15,6 +15,7 @@ from cratepy.execution.local_view import LocalView
 from cratepy.execution.system import (
     checks,
     information_schema,
+    mirror_tables,
     pg_catalog,
     pg_session,
     roles,
@@ -42,6 +43,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
         ("sys", sys_node.PROVIDERS),
         ("sys", checks.PROVIDERS),
         ("sys", snapshots.PROVIDERS),
+        ("sys", mirror_tables.SYS),
     )
     for table, provider in providers.items()
 }
@@ -58,7 +60,9 @@ class SystemTables:
     ) -> pa.RecordBatch:
         """All rows that the user may see, with the columns asked for, as fields ``c<id>``. Cost: linear in the rows of the table."""
         provider = PROVIDERS.get(table)
-        view = SystemView(seen_by(context.user, local), context, lambda _: self._describe_views(local.state))
+        view = SystemView(
+            seen_by(context.user, local), context, lambda _: self._describe_views(local.state), local.state
+        )
         rows = [] if provider is None else list(provider(view))
         fields = [pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns]
         if not columns:

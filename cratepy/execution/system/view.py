@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import field
 from typing import Any
 
 from cratepy.execution.local_view import LocalView
@@ -24,6 +25,8 @@ class SystemView:
     local: LocalView
     context: StatementContext
     describe_views: DescribeViews
+    #: With what the user may not see, and with hidden mirrors.
+    whole_state: ClusterState = field(default_factory=ClusterState)
 
     @property
     def state(self) -> ClusterState:

@@ -92,6 +92,8 @@ class ShardKeeper:
             if known is not None and known.definition is not table.definition and known.definition != table.definition:
                 for entry in tables_with_shards(new, uuid):
                     self._store.update_definition(full_definition(new, new.tables[entry]))
+                    if (resize := new.tables[entry].definition.running_resize) is not None:
+                        self._store.update_definition(full_definition(new, new.tables[resize.mirror_uuid]))
         self._gone.update(uuid for uuid in old.tables if uuid not in new.tables)
         self._changed.set()
 
@@ -99,6 +101,8 @@ class ShardKeeper:
         """A state that makes them is being written down here; it may be committed or not."""
         state = self._cluster.state
         for table in tables:
+            if table.definition.is_hidden:
+                continue  # Nobody waits for its first write, and its source may be as new as it.
             part = table.definition.partition
             if table.definition.uuid not in state.tables and (part is None or part.table_uuid in state.tables):
                 definition = full_definition(state, table)

@@ -39,11 +39,12 @@ from cratepy.execution.writes.values import at_rest, values_of
 from cratepy.functions.partition_filters import whole_partitions
 from cratepy.model.arrow import from_arrow, to_arrow
 from cratepy.model.commands import DropPartitions
-from cratepy.model.partitions import place_of, place_of_id
+from cratepy.model.partitions import place_of, place_of_id, successor, tables_with_shards
 from cratepy.model.plan import DeletePlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.relations import Scan
 from cratepy.model.routing import key_text, shards_of
 from cratepy.model.schema import TableDefinition
+from cratepy.model.state import ClusterState
 from cratepy.model.subcolumns import Subcolumn
 from cratepy.model.table_blocks import check_blocks
 from cratepy.model.types import is_open
@@ -86,6 +87,7 @@ class Changer:
         changes = Changes(plan.assignments, plan.generated, plan.checks)
         pieces: list[WrittenRows] = []
         changed = read = 0
+        before = self._cluster.state
         pace = Pace()
         async for block in self._find(plan, context):
             for found in pace.parts(block):
@@ -97,6 +99,8 @@ class Changer:
                 read += len(found.ids)
                 if outcome.errors:
                     raise _told(outcome.errors, changed=changed)
+        if not changed and self._lost_version_to_resize(plan, before):
+            return await self.update(plan, context)
         if plan.returning:
             layout = self._layout(plan)
             return returning_result(plan.returning, pieces, layout, self._engine, context)
@@ -121,6 +125,7 @@ class Changer:
             return await self._drop_partitions(plan, context)
         pieces: list[WrittenRows] = []
         deleted = read = 0
+        before = self._cluster.state
         read_by_key = key_read(plan.find)
         async for found in self._find(plan, context):
             candidates = await self._candidates(plan, found)
@@ -135,9 +140,19 @@ class Changer:
             read += len(found.ids)
             if outcome.errors:
                 raise _told(outcome.errors, changed=deleted)
+        if not deleted and self._lost_version_to_resize(plan, before):
+            return await self.delete(plan, context)
         if plan.returning:
             return returning_result(plan.returning, pieces, self._layout(plan), self._engine, context)
         return Result(rowcount=deleted)
+
+    def _lost_version_to_resize(self, plan: UpdatePlan | DeletePlan, before: ClusterState) -> bool:
+        """Whether the row may look changed only because a resize gave it another ``_seq_no`` between its read and its write."""
+        state = self._cluster.state
+        if not plan.expects_version or state is before:
+            return False
+        entries = tables_with_shards(before, before.current_uuid(plan.table_uuid))
+        return any(uuid in before.tables and successor(state, uuid) is not None for uuid in entries)
 
     async def _drop_partitions(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Drop the partitions that the WHERE means; nobody counts their rows. Raises OperationOnInaccessibleRelation for blocked ones."""

@@ -97,7 +97,7 @@ class _Shards:
         #: What the name of each shard's file ends with.
         self.names = [f"{shard}_" for shard in range(0 if definition.partitioned_by else definition.shards)]
         read = {source.table_uuid for phase in plan.query.phases for source in phase.shards if source.part_of}
-        for uuid in sorted(read & state.tables.keys()):
+        for uuid in sorted(set(map(state.current_uuid, read)) & state.tables.keys()):
             own = state.tables[uuid].definition
             assert own.partition is not None
             self._partitions[own.partition.values] = own, len(self.names)

@@ -19,7 +19,7 @@ from cratepy.model.types import BIGINT, DataType
 
 def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> TableDefinition:
     """The newest definition known here. Raises RelationUnknown."""
-    table = cluster.state.tables.get(table_uuid)
+    table = cluster.state.current(table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{name}' unknown")
     return table.definition
@@ -63,7 +63,7 @@ async def grow(cluster: ClusterService, definition: TableDefinition, grown: dict
         if newest.version == definition.version:
             raise
         return newest
-    table = state.tables.get(definition.uuid)
+    table = state.current(definition.uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{definition.name}' unknown")
     return table.definition

@@ -11,7 +11,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.model.arrow import stored_type
 from cratepy.model.partitions import partition_columns
-from cratepy.model.routing import clustered_position, shard_router
+from cratepy.model.routing import clustered_position, routing_column, shard_router
 from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.subcolumns import KeyPart, Subcolumn, known_key_part
 from cratepy.model.types import DataType
@@ -82,11 +82,7 @@ def make_layout(definition: TableDefinition) -> TableLayout:
     columns = definition.columns
     schema = pa.schema([pa.field(f"c{column.oid}", stored_type(column.type)) for column in columns])
     key = tuple(known_key_part(definition, name) for name in definition.primary_key)
-    clustered: KeyPart | None = None
-    # A key of this one column is its own routing text.
-    if definition.clustered_by not in (None, "_id") and definition.primary_key != (definition.clustered_by,):
-        assert definition.clustered_by is not None
-        clustered = known_key_part(definition, definition.clustered_by)
+    clustered = routing_column(definition)
     return TableLayout(
         definition=definition,
         columns=columns,

@@ -16,12 +16,14 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.partitions import locate
+from cratepy.model.routing import possible_shards, shards_of
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.storage.ids import IdArray, ids_at
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.row_routing import routing_texts
 
 Kind = Literal["insert", "index", "delete"]
 #: Parts of fewer rows than this share of a batch have rows of their own in memory.
@@ -70,6 +72,17 @@ def located(part: Part, state: ClusterState) -> Part:
     if definition is part.writes.definition:
         return part
     return Part(shard, part.positions, replace(part.writes, definition=definition))
+
+
+def placed_again(writes: RowWrites, resized: TableDefinition) -> tuple[list[int], RowWrites]:
+    """The same for the shards of a table or partition that was resized meanwhile, and which of the given rows each is."""
+    if writes.rows is not None:
+        batch = writes.rows.batch() if isinstance(writes.rows, PlainRow) else writes.rows
+        texts = routing_texts(resized, IdArray.of(writes.ids).array, batch)
+        return list(range(len(texts))), replace(writes, definition=resized, shards=shards_of(texts, resized))
+    rows, shards = possible_shards(writes.ids, resized)
+    expected = None if writes.expected is None else [writes.expected[row] for row in rows]
+    return rows, replace(writes, definition=resized, ids=ids_at(writes.ids, rows), shards=shards, expected=expected)
 
 
 def split(writes: RowWrites) -> list[Part]:

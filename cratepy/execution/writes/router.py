@@ -18,13 +18,13 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, StaleRouting
+from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
 from cratepy.execution.writes.attempts import Attempts, WriteRequests, has_enough_copies, target_of
 from cratepy.execution.writes.begun import BegunWrite, LoggedRow, OutcomeOf, SentRow, Told
-from cratepy.execution.writes.parts import Kind, Part, RowWrites, located, split
+from cratepy.execution.writes.parts import Kind, Part, RowWrites, located, placed_again, split
 from cratepy.execution.writes.primary import PrimaryWriter
 from cratepy.execution.writes.requests import WRITE, ShardWritten, written
-from cratepy.model.partitions import locate
+from cratepy.model.partitions import locate, successor
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
 from cratepy.records import dataclass
@@ -270,7 +270,7 @@ class WriteRouter:
     def local_copy(self, state: ClusterState, definition: TableDefinition, shard: int) -> tuple[Shard | None, int]:
         """The shard's primary and its term if it is open on this node, else None."""
         table = state.tables.get(definition.uuid)
-        if table is None:
+        if table is None or table.definition.is_sealed:
             return None, 0
         routing = table.routing[shard]
         primary = routing.primary
@@ -294,10 +294,35 @@ class WriteRouter:
         try:
             async with in_flight or trio.Semaphore(1):
                 done = await self._attempts(part, op_id, sent_at).run()
+        except (RelationUnknown, PartitionUnknown) as error:
+            resized = successor(self._cluster.state, part.writes.definition.uuid)
+            if resized is None:
+                _fail(report, part, error)
+            else:
+                await self._write_resized(part, resized, report)
         except CrateError as error:
             _fail(report, part, error)
         else:
             _record(report, part, done)
+
+    async def _write_resized(self, part: Part, resized: TableDefinition, report: WriteReport) -> None:
+        """Rows that no shard of before a resize has taken go to the shards that have their place now."""
+        rows, writes = placed_again(part.writes, resized)
+        again = WriteReport(versions=[None] * len(rows))
+        for one in split(writes):
+            await self._write_part(one, again)
+        positions = rows if part.positions is None else [part.positions[row] for row in rows]
+        # A delete may have gone to every shard: the row is missing if none of them says anything else.
+        answers = {position: at for at, position in enumerate(positions)}
+        answers |= {position: at for at, position in enumerate(positions) if again.refused.get(at) != "missing"}
+        answers |= {position: at for at, position in enumerate(positions) if again.versions[at] is not None}
+        for position, at in answers.items():
+            if at in again.errors:
+                report.errors[position] = again.errors[at]
+            elif at in again.refused:
+                report.refused[position] = again.refused[at]
+            elif report.versions:
+                report.versions[position] = again.versions[at]
 
 
 def _one_row(

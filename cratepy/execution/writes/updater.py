@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import field
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
@@ -158,7 +159,9 @@ class Updater:
                     None if assigned is None else [array.take(pa.array(found.positions)) for array in assigned],
                 )
                 if grown:
-                    definition = await grow(self._cluster, definition, grown)
+                    newest = await grow(self._cluster, definition, grown)
+                    # After a resize the candidates' shards are still those of the former uuid.
+                    definition = msgspec.structs.replace(newest, uuid=definition.uuid)
                     pending = now + pending
                     stuck_rounds = _counted(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
                     continue

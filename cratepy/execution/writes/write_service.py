@@ -255,14 +255,15 @@ class WriteService:
         for attempt in range(limits.ROUTING_RETRIES_MAX):
             state = self._cluster.state
             by_node: dict[str, list[tuple[str, int]]] = {}
-            for uuid in sorted(wanted):
+            for named in sorted(wanted):
+                uuid = state.current_uuid(named)
                 table = state.tables.get(uuid)
                 if table is None and uuid not in tables:
                     continue  # a partition that was dropped since
                 if table is None:
                     raise RelationUnknown(f"Relation '{uuid}' unknown")
                 for routing in table.routing:
-                    if pending is not None and (uuid, routing.shard) not in pending:
+                    if pending is not None and uuid == named and (uuid, routing.shard) not in pending:
                         continue
                     for copy in routing.copies:
                         if copy.state == "started" and copy.node_id is not None and (copy.is_primary or with_replicas):

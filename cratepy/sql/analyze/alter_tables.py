@@ -18,6 +18,7 @@ from cratepy.model.commands import (
     SwapTables,
 )
 from cratepy.model.names import RelationName, check_column_name, check_relation_name
+from cratepy.model.plan import ResizePlan
 from cratepy.model.schema import NEW_COLUMN_IDS, CheckConstraint, ColumnDefinition, TableDefinition
 from cratepy.model.search import IndexDefinition, part_path
 from cratepy.model.table_blocks import check_blocks
@@ -36,12 +37,13 @@ from cratepy.sql.analyze.settings import (
     check_table_setting_name,
     constant,
     table_settings,
+    time_ms,
 )
 from cratepy.sql.parse import statement_tree
 
 
-def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Command:
-    """The command of an ALTER TABLE."""
+def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Command | ResizePlan:
+    """The command of an ALTER TABLE, or the plan of one that has to copy rows."""
     if node.action == "rename":
         if node.partition:
             raise UnsupportedFeature("Renaming a single partition is not supported")
@@ -55,29 +57,8 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
     match node.action:
         case "add":
             return _add_columns(context, node, table)
-        case "set":
-            settings = table_settings(context, node.settings)
-            for name in settings:
-                check_changeable(name, table)
-            if "number_of_shards" in settings:
-                if partition or not table.partitioned_by:
-                    raise UnsupportedFeature(
-                        "Changing number_of_shards of a table or partition that exists is not supported"
-                    )
-                table_definitions.checked_shards(settings["number_of_shards"])
-            return AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)
-        case "reset":
-            for name in node.names:
-                check_table_setting_name(name)
-                check_changeable(name, table)
-                if name == "number_of_shards":
-                    raise UnsupportedFeature("Resetting number_of_shards is not supported")
-            return AlterTableSettings(
-                name=table.name,
-                settings=dict.fromkeys(node.names),
-                partition=partition,
-                is_for_new=node.is_only,
-            )
+        case "set" | "reset":
+            return _change_settings(context, node, table, partition)
         case "reroute":
             return _reroute(context, node, table, partition)
         case "open" | "close" if partition:
@@ -85,6 +66,35 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
             return ChangeTable(definition=msgspec.structs.replace(definition, is_closed=node.action == "close"))
         case _:
             return alter_columns.change_table(context, node, table)
+
+
+def _change_settings(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, partition: str
+) -> AlterTableSettings | ResizePlan:
+    timeout_ms = None
+    for name, written in node.options:
+        if name != "timeout":
+            raise SQLParseError(f"Setting '{name}' is not supported")
+        timeout_ms = max(0, time_ms(name, constant(context, written)))
+    for name in node.names:
+        check_table_setting_name(name)
+    if "number_of_shards" in node.names:
+        raise UnsupportedFeature("Resetting number_of_shards is not supported")
+    settings = table_settings(context, node.settings) | dict.fromkeys(node.names)
+    for name in settings:
+        check_changeable(name, table)
+    command = AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)
+    if "number_of_shards" not in settings:
+        return command
+    shards = table_definitions.checked_shards(settings["number_of_shards"])
+    if table.partitioned_by and not partition:
+        return command
+    return ResizePlan(
+        table_uuid=partition or table.uuid,
+        shards=shards,
+        settings=command if len(settings) > 1 else None,
+        timeout_ms=timeout_ms,
+    )
 
 
 def _reroute(

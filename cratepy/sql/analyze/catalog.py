@@ -47,7 +47,7 @@ def _index(state: ClusterState) -> _Index:
             return index
     relations: dict[RelationName, TableDefinition | ViewDefinition] = {}
     for table in state.tables.values():
-        if table.definition.partition is None:
+        if table.definition.is_relation:
             relations[table.definition.name] = table.definition
     for view in state.views.values():
         relations[view.name] = view

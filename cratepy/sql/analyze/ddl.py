@@ -25,7 +25,7 @@ from cratepy.model.commands import (
     DropView,
 )
 from cratepy.model.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, check_relation_name
-from cratepy.model.plan import CommandPlan, OptimizePlan, Plan, RefreshPlan
+from cratepy.model.plan import CommandPlan, OptimizePlan, Plan, RefreshPlan, ResizePlan
 from cratepy.model.schema import ViewDefinition
 from cratepy.sql.analyze import analyzers, table_definitions
 from cratepy.sql.analyze.alter_tables import alter_table, swap_tables
@@ -71,7 +71,8 @@ def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
         case statement_tree.DropAnalyzerNode():
             return _command(analyzers.drop_analyzer(context, node), "DROP")
         case statement_tree.AlterTableNode():
-            return _command(alter_table(context, node), "ALTER")
+            altered = alter_table(context, node)
+            return _direct(altered, "ALTER") if isinstance(altered, ResizePlan) else _command(altered, "ALTER")
         case statement_tree.SwapTablesNode():
             return _command(swap_tables(context, node), "ALTER")
         case statement_tree.RefreshNode():

@@ -28,13 +28,12 @@ def like_definition(
         )
     has_indexes = "indexes" in parts
     made = replace(
-        found,
+        found.detached(),
         name=name,
         uuid=context.new_uuid(),
         oid=0,
         version=1,
         is_closed=False,
-        restored_from=None,
         next_column_oid=0,
         columns=tuple(_column(column, parts) for column in found.columns),
         part_defaults=found.part_defaults if "defaults" in parts else (),

@@ -30,7 +30,8 @@ def parse_alter_table(cursor: Cursor) -> Statement:
         raise cursor.error()
     partition = parse_partition(cursor)
     node = _action(cursor, name)
-    return msgspec.structs.replace(node, partition=partition, is_only=is_only)
+    options = parse_settings(cursor) if node.action in ("set", "reset") and cursor.take("with") else ()
+    return msgspec.structs.replace(node, partition=partition, is_only=is_only, options=options)
 
 
 def _action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:

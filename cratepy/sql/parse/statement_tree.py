@@ -117,6 +117,8 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     partition: PartitionClause = ()
     #: ONLY: partitions that are there stay as they are.
     is_only: bool = False
+    #: WITH (…) behind SET and RESET.
+    options: tuple[tuple[str, Node], ...] = ()
 
 
 class OnConflict(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ from random import Random
 import trio
 
 from cratepy.errors import CrateError
+from cratepy.model.names import RelationName
 from tests.simulation.nodes.node import ConnectionLost
 from tests.simulation.nodes.world import World
 
@@ -118,7 +119,7 @@ async def _move_a_copy(world: World, chance: Random) -> None:
         return
     node = chance.choice(ready)
     state = node.cluster.state
-    for table in state.tables.values():
+    if (table := state.table(RelationName("doc", "t"))) is not None:
         routing = chance.choice(table.routing)
         homes = [copy.node_id for copy in routing.copies if copy.node_id is not None and copy.state == "started"]
         targets = [other for other in state.nodes if other not in homes]

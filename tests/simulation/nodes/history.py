@@ -15,6 +15,7 @@ from tests.simulation.nodes.clients import Client, create_table
 from tests.simulation.nodes.faults import deafen_deposed, heal, inject_until
 from tests.simulation.nodes.ledger import Ledger, Violation
 from tests.simulation.nodes.node import HOME
+from tests.simulation.nodes.operator import Operator
 from tests.simulation.nodes.world import World
 
 _CLIENTS: Final = 4
@@ -37,11 +38,14 @@ class History:
     reads: int
     #: After the last fault, until all copies were complete.
     recovered_s: float
+    resizes: int
+    restores: int
 
 
 def explore(world: World, *, seconds: float) -> History:
     """Run the seed of a world. Raises Violation, or whatever else goes wrong in the product."""
     ledger = Ledger()
+    operator = Operator(world, ledger)
     states: list[ClusterState] = []
     recovered_s: list[float] = []
 
@@ -56,6 +60,7 @@ def explore(world: World, *, seconds: float) -> History:
                 nursery.start_soon(Client(world, ledger, number + 1).run, end)
             nursery.start_soon(inject_until, world, end)
             deafen_deposed(world, end, nursery)
+            operator.start(end, nursery)
             nursery.start_soon(_watch_copies, world, end)
         heal(world)
         world.tell("world", "is healed")
@@ -68,7 +73,7 @@ def explore(world: World, *, seconds: float) -> History:
         states.append(world.living[0].cluster.state)
 
     world.run(script)
-    _compare_copies(world, states[0], ledger)
+    _compare_copies(world, states[0], ledger, operator)
     return History(
         seed=world.seed,
         digest=world.digest,
@@ -79,6 +84,8 @@ def explore(world: World, *, seconds: float) -> History:
         acknowledged=ledger.acknowledged,
         reads=ledger.reads,
         recovered_s=recovered_s[0],
+        resizes=sum(len(table.definition.formerly) for table in states[0].tables.values()),
+        restores=len(states[0].tables) - 1,
     )
 
 
@@ -109,12 +116,12 @@ async def _wait(world: World, is_so: Any, otherwise: str) -> None:
 
 
 def _is_complete(world: World) -> bool:
-    """Every node sees all nodes and the same state, and every copy is started and counts."""
+    """Every node sees all nodes and the same state, and every copy is started and counts, and no resize is running."""
     states = [process.cluster.state for process in world.living if process.is_ready]
     if len({state.version for state in states}) != 1 or len(states) < len(world.names):
         return False
     return len(states[0].nodes) == len(world.names) and all(
-        copy.state == "started" and copy.allocation_id in routing.in_sync
+        copy.state == "started" and copy.allocation_id in routing.in_sync and not table.definition.is_hidden
         for table in states[0].tables.values()
         for routing in table.routing
         for copy in routing.copies
@@ -135,7 +142,7 @@ async def _require_progress(world: World, ledger: Ledger) -> None:
             raise Violation(f"{process.name} does not write to the healed cluster")
 
 
-def _compare_copies(world: World, state: ClusterState, ledger: Ledger) -> None:
+def _compare_copies(world: World, state: ClusterState, ledger: Ledger, operator: Operator) -> None:
     """All complete copies have the same rows with the same sequence numbers, terms and versions, and those are what clients know."""
     stores = {
         process.cluster.node_id: ShardStore(
@@ -143,8 +150,9 @@ def _compare_copies(world: World, state: ClusterState, ledger: Ledger) -> None:
         )
         for process in world.ended
     }
-    found: dict[int, str] = {}
+    tables: dict[str, dict[int, str]] = {}
     for table in state.tables.values():
+        found = tables[table.definition.name.name] = {}
         for routing in table.routing:
             rows = [
                 _rows(stores[copy.node_id], table.definition, routing, copy.allocation_id)
@@ -155,9 +163,14 @@ def _compare_copies(world: World, state: ClusterState, ledger: Ledger) -> None:
                 if other != rows[0]:
                     differences = sorted(set(rows[0].items()) ^ set(other.items()))
                     raise Violation(f"copies of shard {routing.shard} differ: {differences}")
+            if twice := found.keys() & map(int, rows[0]):
+                raise Violation(f"rows {sorted(twice)} are in two shards")
             found.update({int(row): values[0] for row, values in rows[0].items()})
+    final = tables.pop("t")
     for row in ledger.rows:
-        ledger.answer(ledger.ask(row), found.get(row))
+        ledger.answer(ledger.ask(row), final.get(row))
+    for name, restored in tables.items():
+        operator.check_restored(name, restored, final)
 
 
 def _rows(store: ShardStore, definition: Any, routing: Any, allocation_id: str) -> dict[str, tuple[Any, ...]]:

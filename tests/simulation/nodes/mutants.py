@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 from unittest import mock
 
+from cratepy.cluster.pending_reply import PendingReply
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.replication.replica_messages import Replica
 from cratepy.execution.replication.replicas import ReplicaHost
-from cratepy.execution.writes import primary
-from cratepy.execution.writes.primary import PrimaryWriter
+from cratepy.execution.writes.remote import RemoteWrites
 from cratepy.storage.confirmation import Confirmation
 from cratepy.storage.done import DoneOperations
 from cratepy.storage.follower import ShardFollower
@@ -38,8 +38,8 @@ def _acknowledges_at_once(self: Confirmation, seq_no: int, told: Callable[[BaseE
     told(None)
 
 
-def _forgets(self: PrimaryWriter, op_id: str) -> Any:
-    return primary._Operation(primary.trio.Event())
+def _forgets(self: RemoteWrites, op_id: str) -> PendingReply:
+    return PendingReply()
 
 
 #: (where, what, instead), all of them at once.
@@ -53,7 +53,8 @@ OF_CODE: Final[dict[str, tuple[_Patch, ...]]] = {
     "operation ids are forgotten": (
         (DoneOperations, "find", lambda self, operation, position: None),
         (DoneOperations, "may_lack", lambda self, operation, since: False),
-        (PrimaryWriter, "_remember", _forgets),
+        (DoneOperations, "has", lambda self, operation: False),
+        (RemoteWrites, "_remember", _forgets),
     ),
     "the lease never ends": ((ClusterService, "has_lease", True),),
     "logs are not compared when a copy meets another primary": ((Lineage, "has", lambda self, seq_no, term: True),),

@@ -22,6 +22,7 @@ from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
+from cratepy.execution.snapshots.places import RepositoryPlaces
 from cratepy.model.plan import DeletePlan, InsertPlan, UpdatePlan
 from cratepy.model.types import DataType
 from cratepy.server.session import Session
@@ -83,6 +84,7 @@ class Process:
             clock=clock,
             memory_bytes=_MEMORY_BYTES,
             files=self.disk,
+            places=RepositoryPlaces((HOME / "repositories",), files=world.shared_disk),
         )
         self.cluster.add_applier(world.on_state)
         self.is_alive = True

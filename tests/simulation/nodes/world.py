@@ -20,7 +20,7 @@ from trio._core import _run
 
 from cratepy import limits, machine
 from cratepy.model.state import ClusterState, ShardRouting
-from tests.crash.disk import Faults, Image
+from tests.crash.disk import Faults, Image, SimulatedDisk
 from tests.simulation.loop import Chance
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import PROCESS, Process
@@ -32,6 +32,8 @@ _LIMITS: Final = {
     "STATE_LOG_RESERVE_BYTES": 16 * limits.KIB,
     "TRANSLOG_RESERVE_BYTES_MIN": 4 * limits.KIB,
     "SHARD_INACTIVE_S": 3.0,
+    "CHANGE_PAGE_BYTES": limits.KIB,
+    "MIRROR_CHECKPOINT_S": 0.5,
     "RECOVERY_PIECE_BYTES": 4 * limits.KIB,
     # The watermarks are about the disk of the machine.
     "DISK_WATCH_S": math.inf,
@@ -56,6 +58,8 @@ class World:
         #: The longest that a sync takes.
         self.sync_s = weather.choice((0.004, 0.05))
         self.images: dict[str, Image] = {}
+        #: For repositories; it outlives the nodes.
+        self.shared_disk = SimulatedDisk(None)
         self.processes: dict[str, Process] = {}
         #: Those that lived until the end.
         self.ended: list[Process] = []

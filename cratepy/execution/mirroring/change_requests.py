@@ -1,0 +1,104 @@
+"""Asks the primary of a shard, on whichever node, for a page of its changes, and answers such requests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.errors import Condition, ShardUnavailable, StaleRouting
+from cratepy.execution.access.primaries import primary_now
+from cratepy.execution.access.searchable_copies import SearchableCopies
+from cratepy.execution.writes.requests import encode_rows
+from cratepy.model.mirrors import ChangeCursor, HashRange, Resize
+from cratepy.model.state import ShardCopy
+from cratepy.storage.frames import HistoryTrimmed
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+CHANGES: Final = "shard/changes"
+
+
+class ReadChanges(msgspec.Struct, frozen=True, tag_field="$", tag="changes", kw_only=True):
+    """See :meth:`cratepy.storage.change_feed.ChangeFeed.read`."""
+
+    table_uuid: str
+    shard: int
+    cursor: ChangeCursor | None
+    wanted: HashRange
+
+
+class ShardChanges(msgspec.Struct, frozen=True, kw_only=True):
+    """A page of changes, its rows as an Arrow stream. Without a cursor: the one that was given is good no more."""
+
+    cursor: ChangeCursor | None
+    deleted: list[str] = []
+    rows: bytes | None = None
+    is_last: bool = False
+    #: Of the shard's definition at the moment up to which the last page has everything.
+    resize: Resize | None = None
+
+
+class ChangeRequests:
+    """See the module."""
+
+    def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._copies = SearchableCopies(cluster=cluster, store=store)
+        self._threads = trio.CapacityLimiter(limits.MIRROR_PAGES_IN_FLIGHT)
+
+    def register(self) -> None:
+        self._cluster.transport.register(CHANGES, ReadChanges, self._on_read)
+
+    async def read(self, request: ReadChanges) -> ShardChanges:
+        """One attempt. Raises CrateError."""
+        node_id = self._primary(request).node_id
+        assert node_id is not None
+        if node_id == self._cluster.node_id:
+            return await self._on_read(node_id, request)
+        try:
+            return await self._cluster.transport.request(
+                node_id, CHANGES, request, reply_type=ShardChanges, timeout_s=limits.REQUEST_TIMEOUT_S
+            )
+        except Condition as error:
+            raise ShardUnavailable(f"shard {request.shard} of the source cannot be read: {error}") from error
+
+    def _primary(self, request: ReadChanges) -> ShardCopy:
+        table = self._cluster.state.tables.get(request.table_uuid)
+        primary = None if table is None else table.routing[request.shard].primary
+        if primary is None:
+            raise ShardUnavailable(f"shard {request.shard} of the source has no started primary")
+        return primary
+
+    async def _on_read(self, _source: str, request: ReadChanges) -> ShardChanges:
+        allocation_id = self._primary(request).allocation_id
+        copy = primary_now(self._cluster, self._store, request.table_uuid, request.shard, allocation_id)
+        try:
+            if copy is not None:
+                await self._copies.settle((copy,))
+                page = await trio.to_thread.run_sync(_page, copy, request, limiter=self._threads)
+                if copy.is_leading:
+                    return page
+        except StaleRouting as error:
+            raise ShardUnavailable(str(error)) from error
+        raise ShardUnavailable(f"shard {request.shard} of the source has moved")
+
+
+def _page(copy: Shard, request: ReadChanges) -> ShardChanges:
+    try:
+        page = copy.changes.read(request.cursor, request.wanted)
+    except HistoryTrimmed:
+        return ShardChanges(cursor=None)
+    return ShardChanges(
+        cursor=page.cursor,
+        deleted=page.deleted,
+        rows=None if page.rows is None else encode_rows(page.rows),
+        is_last=page.is_last,
+        resize=page.definition.resize,
+    )

@@ -1,0 +1,119 @@
+"""Runs a :class:`ShardMirror` for each primary of a mirror on this node, and tells the master their checkpoints together."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.access.primary_routing import newer_than
+from cratepy.execution.durability import Durability
+from cratepy.execution.mirroring.change_requests import ReadChanges, ShardChanges
+from cratepy.execution.mirroring.shard_mirror import MirrorServices, ShardMirror
+from cratepy.execution.writes.primary import PrimaryWriter
+from cratepy.model.commands import MirrorReport, ReportMirrors
+from cratepy.model.mirrors import MirrorSource
+from cratepy.model.state import ClusterState, ShardRouting
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+
+class LocalMirrors:
+    """See the module."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        fetch: Callable[[MirrorSource, ReadChanges], Awaitable[ShardChanges]],
+        show_everywhere: Callable[[Shard], Awaitable[bool]],
+    ) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._running: dict[Shard, ShardMirror] = {}
+        #: By subscription, so that a publisher that hangs holds up nobody else.
+        self._pages: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
+        self._has_news = trio.Event()
+        self._services = MirrorServices(
+            fetch=fetch,
+            writer=PrimaryWriter(store=store, durability=Durability(store)),
+            show_everywhere=show_everywhere,
+            report=lambda: self._has_news.set(),
+            poll_s=lambda: max(limits.MIRROR_POLL_S, len(self._running) / limits.MIRROR_POLLS_PER_S),
+        )
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._report)
+            while True:
+                state = self._cluster.state
+                await self._follow(state, nursery)
+                await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+
+    def _wanted(self, state: ClusterState) -> dict[Shard, tuple[MirrorSource, ShardRouting]]:
+        wanted = {}
+        for uuid, table in state.tables.items():
+            source = table.definition.mirror_of
+            if source is None:
+                continue
+            for routing in table.routing:
+                copy, primary = self._store.shard(uuid, routing.shard), routing.primary
+                if copy is not None and primary is not None and primary.allocation_id == copy.allocation_id:
+                    wanted[copy] = source, routing
+        return wanted
+
+    async def _follow(self, state: ClusterState, nursery: trio.Nursery) -> None:
+        wanted = self._wanted(state)
+        terms = {copy: (source, routing.primary_term) for copy, (source, routing) in wanted.items()}
+        for copy, mirror in list(self._running.items()):
+            if terms.get(copy) != (mirror.source, mirror.primary_term):
+                # Its last write has to be over before another one looks at what the shard has.
+                await self._running.pop(copy).stop()
+        for copy, (source, routing) in wanted.items():
+            if copy not in self._running:
+                pages = self._pages.setdefault(source.subscription, trio.CapacityLimiter(limits.MIRROR_PAGES_IN_FLIGHT))
+                self._running[copy] = ShardMirror(
+                    copy,
+                    source,
+                    primary_term=routing.primary_term,
+                    checkpoint=routing.mirrored,
+                    pages=pages,
+                    services=self._services,
+                )
+                nursery.start_soon(self._running[copy].run)
+            resize = None if source.subscription else state.tables[source.uuid].definition.resize
+            if resize is not None:
+                self._running[copy].expect(resize.step)
+
+    async def _report(self) -> None:
+        while True:
+            with trio.move_on_after(limits.MIRROR_CHECKPOINT_S):
+                await self._has_news.wait()
+            self._has_news = trio.Event()
+            tables = self._cluster.state.tables
+            reports = tuple(
+                MirrorReport(copy.table_uuid, copy.shard, mirror.primary_term, mirror.checkpoint)
+                for copy, mirror in self._running.items()
+                if copy.table_uuid in tables
+                and tables[copy.table_uuid].routing[copy.shard].mirrored != mirror.checkpoint
+            )
+            if reports:
+                try:
+                    await self._cluster.submit(ReportMirrors(reports))
+                except CrateError as error:
+                    logger.info("the master has not heard how far %d shards have come: %s", len(reports), error.message)
+                    await trio.sleep(limits.SHARD_RETRY_S)
+                    self._has_news.set()

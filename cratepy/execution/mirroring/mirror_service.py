@@ -1,0 +1,53 @@
+"""Resizes and logical replication of one node, wired together: the front door of this package.
+
+::
+
+    source shard ─ storage.change_feed ─► change_requests ───────────────────────────────────► shard_mirror
+                                                └─► publisher ═ PostgreSQL's protocol ═► publisher_client ─┘
+
+    resizing, subscriber (on the master) ─► cluster state ─► local_mirrors (every node) starts and stops shard mirrors
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy.clock import Clock
+from cratepy.execution.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
+from cratepy.execution.mirroring.local_mirrors import LocalMirrors
+from cratepy.execution.mirroring.resizing import Resizer
+from cratepy.model.mirrors import MirrorSource
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+
+class MirrorService:
+    """See the module."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        clock: Clock,
+        show_everywhere: Callable[[Shard], Awaitable[bool]],
+    ) -> None:
+        self._changes = ChangeRequests(cluster=cluster, store=store)
+        self._mirrors = LocalMirrors(cluster=cluster, store=store, fetch=self._fetch, show_everywhere=show_everywhere)
+        self.resizer = Resizer(cluster=cluster, clock=clock)
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        self._changes.register()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._mirrors.run)
+            nursery.start_soon(self.resizer.run)
+
+    async def _fetch(self, source: MirrorSource, request: ReadChanges) -> ShardChanges:
+        return await self._changes.read(request)
