@@ -265,6 +265,24 @@ class SubscriptionUnknown(CrateError):
     code, sqlstate, label = 5000, "42704", "SubscriptionUnknownException"
 
 
+class PublicationAlreadyExists(CrateError):
+    code, sqlstate, label = 5000, "42710", "PublicationAlreadyExistsException"
+
+
+class SubscriptionAlreadyExists(CrateError):
+    code, sqlstate, label = 5000, "42710", "SubscriptionAlreadyExistsException"
+
+
+class SubscriptionRefused(CrateError):
+    """A connection string that is wrong, or a publisher that answers with an error."""
+
+    code, sqlstate, label = 5000, "22023", "CreateSubscriptionException"
+
+
+class PublisherUnreachable(CrateError):
+    code, sqlstate, label = 5000, "08001", "ConnectTransportException"
+
+
 class SettingUnknown(SQLParseError):
     """A session, cluster or table setting this server does not have."""
 

@@ -635,3 +635,7 @@ RESIZE_SEALS_MAX: Final = 20
 RESIZE_TERM_GAP: Final = 1_000
 #: A running statement, or a subscriber that was away, finds its table after so many resizes.
 FORMER_IDENTITIES_KEPT: Final = 32
+#: How often a subscriber's master asks for new tables, partitions and columns; how long a connection and an answer may take.
+PUBLISHER_WATCH_S: Final = 1.0
+PUBLISHER_CONNECT_S: Final = 10.0
+PUBLISHER_REQUEST_S: Final = 60.0

@@ -12,6 +12,8 @@ from typing import Final, TypeVar, assert_never
 import msgspec
 
 from cratepy.cluster import allocation, full_disks, rerouting, resizes, restores, roles, snapshots, table_commands
+from cratepy.cluster.publications import change_publications, publish_new_tables
+from cratepy.cluster.subscriptions import change_subscriptions
 from cratepy.errors import (
     AnalyzerUnknown,
     DependentObjects,
@@ -26,6 +28,7 @@ from cratepy.model.commands import (
     AddColumns,
     AdvanceResize,
     AllocateDelayed,
+    AlterPublication,
     AlterRole,
     AlterTableSettings,
     BeginResize,
@@ -37,18 +40,23 @@ from cratepy.model.commands import (
     CopyStale,
     CreateAnalyzer,
     CreatePartitions,
+    CreatePublication,
     CreateRole,
     CreateSchema,
+    CreateSubscription,
     CreateTable,
     CreateView,
     DiskFilled,
     DropAnalyzer,
     DropPartitions,
+    DropPublication,
     DropRepository,
     DropRole,
     DropSchema,
+    DropSubscription,
     DropTable,
     DropView,
+    EnableSubscription,
     EndRestore,
     EndSnapshot,
     GrantRoles,
@@ -63,11 +71,13 @@ from cratepy.model.commands import (
     ShardFailed,
     ShardsStarted,
     SwapTables,
+    SyncSubscription,
 )
 from cratepy.model.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.search import IndexDefinition
 from cratepy.model.state import ClusterState
+from cratepy.model.table_blocks import check_replication
 
 replace = msgspec.structs.replace
 Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
@@ -81,7 +91,7 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
     """
     match command:
         case CreateTable():
-            return table_commands.create_table(state, command, avoided)
+            return publish_new_tables(table_commands.create_table(state, command, avoided))
         case DropTable():
             return table_commands.drop_table(state, command)
         case CreatePartitions():
@@ -127,12 +137,14 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
         case RerouteShard():
             return rerouting.reroute_shard(state, command)
         case CreateRole() | AlterRole() | DropRole() | ChangePrivileges() | GrantRoles():
+            if isinstance(command, DropRole):
+                _check_owns_nothing(state, command.name)
             changed = roles.change_roles(state.roles, command)
             return state if changed is state.roles else replace(state, roles=changed)
         case PutRepository() | DropRepository() | BeginSnapshot() | AbortSnapshot() | EndSnapshot():
             return snapshots.change_snapshots(state, command)
         case BeginRestore():
-            return restores.begin_restore(state, command, avoided)
+            return publish_new_tables(restores.begin_restore(state, command, avoided))
         case EndRestore(id=restore_id, reason=reason):
             return restores.end_restore(state, restore_id, reason)
         case BeginResize():
@@ -141,6 +153,10 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
             return resizes.advance_resize(state, command)
         case ReportMirrors(reports):
             return resizes.note_checkpoints(state, reports)
+        case CreatePublication() | AlterPublication() | DropPublication():
+            return change_publications(state, command)
+        case CreateSubscription() | EnableSubscription() | SyncSubscription() | DropSubscription():
+            return publish_new_tables(change_subscriptions(state, command, avoided))
         case DiskFilled(node_id, level):
             noted = full_disks.note_disk(state, node_id, level)
             # There may be room now for copies that no node could have.
@@ -156,6 +172,13 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
             )
         case _:
             assert_never(command)
+
+
+def _check_owns_nothing(state: ClusterState, user: str) -> None:
+    owned = [f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user]
+    owned += [f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user]
+    if owned:
+        raise DependentObjects(f"User '{user}' cannot be dropped. {owned[0]} needs to be dropped first.")
 
 
 def _retire_nodes(state: ClusterState, node_ids: tuple[str, ...]) -> ClusterState:
@@ -224,6 +247,8 @@ def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> Clu
         raise SchemaUnknown(f"Schema '{name}' unknown")
     if (tables or views) and not command.cascade:
         raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
+    for uuid in sorted(tables):
+        check_replication(state.tables[uuid].definition, "DROP")
     return replace(
         _without_views(table_commands.without_tables(state, tables), views),
         schemas=tuple(known for known in state.schemas if known != name),

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from cratepy.model.publications import Publication, Subscription
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import Role
 from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
@@ -68,6 +69,10 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removed_snapshots: tuple[str, ...] = ()
     restores: dict[str, RunningRestore] = {}
     removed_restores: tuple[str, ...] = ()
+    publications: dict[str, Publication] = {}
+    removed_publications: tuple[str, ...] = ()
+    subscriptions: dict[str, Subscription] = {}
+    removed_subscriptions: tuple[str, ...] = ()
 
 
 class BaseMismatch(Exception):
@@ -118,6 +123,10 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         removed_snapshots=_removed(old.snapshots, new.snapshots),
         restores=_changed(old.restores, new.restores),
         removed_restores=_removed(old.restores, new.restores),
+        publications=_changed(old.publications, new.publications),
+        removed_publications=_removed(old.publications, new.publications),
+        subscriptions=_changed(old.subscriptions, new.subscriptions),
+        removed_subscriptions=_removed(old.subscriptions, new.subscriptions),
     )
 
 
@@ -147,6 +156,8 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         repositories=_patched(old.repositories, change.repositories, change.removed_repositories),
         snapshots=_patched(old.snapshots, change.snapshots, change.removed_snapshots),
         restores=_patched(old.restores, change.restores, change.removed_restores),
+        publications=_patched(old.publications, change.publications, change.removed_publications),
+        subscriptions=_patched(old.subscriptions, change.subscriptions, change.removed_subscriptions),
         next_oid=change.next_oid,
     )
 

@@ -19,6 +19,7 @@ from cratepy.model.partitions import partition_ident, partitions_of
 from cratepy.model.schema import TableDefinition
 from cratepy.model.snapshots import RunningRestore
 from cratepy.model.state import ClusterState, ShardRouting, TableState
+from cratepy.model.table_blocks import check_replication
 
 replace = msgspec.structs.replace
 
@@ -68,6 +69,7 @@ def _with_tables(
         else:
             existing = state.table(definition.name)
             if existing is not None and table.may_join and existing.definition.partitioned_by:
+                check_replication(existing.definition, "RESTORE SNAPSHOT")
                 state = _with_room_for(state, existing, definition)
                 joined[definition.uuid] = existing.definition.uuid
                 continue

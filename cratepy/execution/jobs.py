@@ -27,6 +27,9 @@ from cratepy.model.plan import StatementContext
 SUPERUSER = "crate"
 _NEVER: Final = float("inf")
 
+#: The questions of subscribers. They come many times a second, so the log has only those that fail.
+REPLICATION: Final = "REPLICATION"
+
 
 class Cancellable(Protocol):
     """Work of a job that can be stopped: a trio.CancelScope, or a row that waits for the disk."""
@@ -223,6 +226,8 @@ class JobRegistry:
             return
         job.is_finished = True
         del self._jobs[job.context.job_id]
+        if error is None and job.classification == REPLICATION:
+            return
         self.note(job.context, classification=job.classification, started=job.started, error=error, rowcount=rowcount)
 
     def note(

@@ -39,6 +39,7 @@ from cratepy.model.plan import (
     Plan,
     PutRepositoryPlan,
     QueryPlan,
+    ReadPublicationPlan,
     RefreshPlan,
     ResetPlan,
     ResizePlan,
@@ -47,6 +48,7 @@ from cratepy.model.plan import (
     SetPlan,
     ShowPlan,
     StatementContext,
+    SubscribePlan,
     TransactionPlan,
     UpdatePlan,
 )
@@ -116,6 +118,12 @@ class PlanExecutor:
                 return await self._snapshots.execute(plan)
             case ResizePlan():
                 return await self._mirrors.resizer.execute(plan)
+            case SubscribePlan():
+                connection = self._value_of(plan.connection, context) or ""
+                return await self._mirrors.subscriber.subscribe(plan, connection, context.user)
+            case ReadPublicationPlan():
+                answer = await self._mirrors.publisher.answer(self._value_of(plan.request, context) or "", context.user)
+                return Result(columns=compiled.columns, rows=[(answer,)])
             case KillPlan():
                 return await self._killer.kill(plan, context)
             case RolePlan():

@@ -5,10 +5,13 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from cratepy.model.mirrors import MirrorCheckpoint
 from cratepy.model.names import RelationName
+from cratepy.model.publications import Publication, PublishedTables, Subscription
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import JwtIdentity, Privilege, Role
 from cratepy.model.schema import CheckConstraint, ColumnDefinition, SettingValue, TableDefinition, ViewDefinition
@@ -363,6 +366,51 @@ class ReportMirrors(msgspec.Struct, frozen=True, tag_field="$", tag="report_mirr
     reports: tuple[MirrorReport, ...]
 
 
+class CreatePublication(msgspec.Struct, frozen=True, tag_field="$", tag="create_publication"):
+    publication: Publication
+
+
+class AlterPublication(msgspec.Struct, frozen=True, tag_field="$", tag="alter_publication", kw_only=True):
+    """Add these tables (oids), take them out, or have only these."""
+
+    name: str
+    action: Literal["add", "drop", "set"]
+    tables: tuple[int, ...]
+
+
+class DropPublication(msgspec.Struct, frozen=True, tag_field="$", tag="drop_publication"):
+    name: str
+
+
+class CreateSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="create_subscription", kw_only=True):
+    """The subscription with a mirror of each table that is ``published``, or nothing."""
+
+    subscription: Subscription
+    published: PublishedTables | None = None
+
+
+class EnableSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="enable_subscription", kw_only=True):
+    name: str
+    is_enabled: bool
+
+
+class SyncSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="sync_subscription", kw_only=True):
+    """Follow the publisher's tables, partitions and columns; or note the ``problem`` why they are not known."""
+
+    name: str
+    id: str
+    published: PublishedTables | None = None
+    problem: str = ""
+
+
+class DropSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="drop_subscription"):
+    """Its tables stay, and can be written."""
+
+    name: str
+
+
+PublicationCommand = CreatePublication | AlterPublication | DropPublication
+SubscriptionCommand = CreateSubscription | EnableSubscription | SyncSubscription | DropSubscription
 Command = (
     CreateTable
     | DropTable
@@ -404,4 +452,6 @@ Command = (
     | BeginResize
     | AdvanceResize
     | ReportMirrors
+    | PublicationCommand
+    | SubscriptionCommand
 )

@@ -22,6 +22,9 @@ _OF_REPOSITORIES: Final = re.compile(
     rf"(\b(?:private_key_id|client_id|client_email|account)\"?\s{{0,20}}=\s{{0,20}}){_QUOTED}",
     re.IGNORECASE | re.DOTALL,
 )
+#: The connection string of a subscription, whatever is in it.
+_CONNECTION: Final = re.compile(rf"(\bconnection\s{{0,200}})[eE]?{_QUOTED}", re.IGNORECASE | re.DOTALL)
+_IN_PARAMETERS: Final = re.compile(r"([?&]password=)(?:[^']|'')+", re.IGNORECASE)
 #: One of these is in every text with a secret.
 _WORDS: Final = ("password", "key", "token", "://")
 #: ``s3://key:secret@host``.
@@ -33,6 +36,8 @@ def masked(text: str) -> str:
     lowered = text.lower()
     if not any(word in lowered for word in _WORDS):
         return text
+    if "subscription" in lowered:
+        text = _IN_PARAMETERS.sub(r"\g<1>********", _CONNECTION.sub(rf"\g<1>{MASK}", text))
     if "repository" in lowered:
         text = _OF_REPOSITORIES.sub(rf"\g<1>{MASK}", text)
     return _IN_ADDRESSES.sub("://********@", _NAMED.sub(rf"\g<1>{MASK}", text))

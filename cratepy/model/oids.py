@@ -57,6 +57,11 @@ def role_oid(name: str) -> int:
     return SUPERUSER_OID if name == SUPERUSER else 0x4000_0000 | (zlib.crc32(f"role {name}".encode()) & 0x3FFF_FFFF)
 
 
+def replication_oid(kind: str, name: str) -> int:
+    """The oid of a publication or subscription, the same on every node."""
+    return 0x4000_0000 | (zlib.crc32(f"{kind} {name}".encode()) & 0x3FFF_FFFF)
+
+
 def schema_oid(name: str) -> int:
     """The oid of a schema, the same on every node."""
     return SCHEMA_OIDS.get(name) or 0x4000_0000 | (zlib.crc32(name.encode()) & 0x3FFF_FFFF)

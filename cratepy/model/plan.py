@@ -266,6 +266,21 @@ class ResizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="resize", kw_on
     timeout_ms: int | None = None
 
 
+class SubscribePlan(msgspec.Struct, frozen=True, tag_field="$", tag="subscribe", kw_only=True):
+    """CREATE SUBSCRIPTION: the publisher is asked for its tables first."""
+
+    name: str
+    connection: Expression
+    publications: tuple[str, ...]
+    is_enabled: bool
+
+
+class ReadPublicationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="read_publication", kw_only=True):
+    """What a subscriber asks: see :mod:`cratepy.execution.mirroring.publisher`."""
+
+    request: Expression
+
+
 class CreateTableAsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_as", kw_only=True):
     """CREATE TABLE AS: the command, and when the new table is there (and its primaries are), the insert."""
 
@@ -437,6 +452,8 @@ Plan = (
     | KillPlan
     | RolePlan
     | ResizePlan
+    | SubscribePlan
+    | ReadPublicationPlan
     | PutRepositoryPlan
     | CreateSnapshotPlan
     | DropSnapshotPlan

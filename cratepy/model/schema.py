@@ -145,6 +145,11 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         """The name of the subscription that writes it; empty if users do."""
         return "" if self.mirror_of is None else self.mirror_of.subscription
 
+    @property
+    def uuids(self) -> tuple[str, ...]:
+        """Its own, and those it had before it was resized."""
+        return (self.uuid, *(former.uuid for former in self.formerly))
+
     def detached(self) -> TableDefinition:
         """Without its ties to other tables and clusters: what a copy of the table begins with."""
         return msgspec.structs.replace(

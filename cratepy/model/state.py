@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.model.mirrors import MirrorCheckpoint
 from cratepy.model.names import RelationName
+from cratepy.model.publications import Publication, Subscription
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import Role
 from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
@@ -146,6 +147,9 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     #: By id, those that run and the last that have ended, the newest at the end.
     snapshots: dict[str, RunningSnapshot] = {}
     restores: dict[str, RunningRestore] = {}
+    #: Logical replication, by name.
+    publications: dict[str, Publication] = {}
+    subscriptions: dict[str, Subscription] = {}
     #: The next oid for a table or view; oids are never used again.
     next_oid: int = 16_384
 

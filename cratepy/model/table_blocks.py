@@ -19,6 +19,7 @@ _WRITES: Final = frozenset({"INSERT", "UPDATE", "DELETE"})
 _ALTERS: Final = frozenset({"ALTER", "ALTER RENAME", "ALTER BLOCKS"})
 #: A closed table can be opened, altered and dropped (CrateDB has it opened before it can be dropped).
 _REFUSED_WHEN_CLOSED: Final = _READS | _WRITES
+_ALLOWED_WHEN_SUBSCRIBED: Final = _READS | {"ALTER BLOCKS"}
 _ALLOWED: Final = {
     "blocks.read_only": _READS | {"ALTER BLOCKS"},
     "blocks.read_only_allow_delete": _READS | {"DELETE", "DROP", "ALTER BLOCKS"},
@@ -46,3 +47,17 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
             raise OperationOnInaccessibleRelation(
                 f'The relation "{definition.name}" doesn\'t support or allow {operation} operations'
             )
+
+
+def check_replication(definition: TableDefinition, operation: str) -> None:
+    """Raises OperationOnInaccessibleRelation if logical replication does not allow users the operation."""
+    if definition.subscription and operation not in _ALLOWED_WHEN_SUBSCRIBED:
+        part = "subscription"
+    elif definition.is_published and operation == "ALTER RENAME":
+        part = "publication"
+    else:
+        return
+    raise OperationOnInaccessibleRelation(
+        f'The relation "{definition.name}" doesn\'t allow {operation} operations, because it is included in a logical '
+        f"replication {part}."
+    )

@@ -44,6 +44,7 @@ from cratepy.model.plan import (
     RolePlan,
     ShowPlan,
     StatementContext,
+    SubscribePlan,
     TransactionPlan,
     UpdatePlan,
 )
@@ -66,7 +67,7 @@ from cratepy.sql.session_view import SessionView
 BULK_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan)
 _WRITE_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan, CopyFromPlan, CommandPlan)
 #: Statements whose texts may name passwords and keys.
-_PLANS_WITH_SECRETS: Final = (RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan)
+_PLANS_WITH_SECRETS: Final = (RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
 #: Settings that may change a plan; only these are shown to the compiler and part of the cache's key.
 _PLANNING_SETTINGS: Final = frozenset(
     {"error_on_unknown_object_key", "enable_hashjoin", "insert_select_fail_fast", CLOSED_PATHS}

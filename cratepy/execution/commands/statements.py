@@ -27,13 +27,14 @@ from cratepy.errors import (
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.messages import Killed, KillJobs
 from cratepy.execution.engine.constants import constant_values
-from cratepy.execution.jobs import JobRegistry
+from cratepy.execution.jobs import REPLICATION, JobRegistry
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.model.commands import (
     AbortSnapshot,
     AddColumns,
     AdvanceResize,
     AllocateDelayed,
+    AlterPublication,
     AlterRole,
     AlterTableSettings,
     BeginResize,
@@ -45,18 +46,23 @@ from cratepy.model.commands import (
     CopyStale,
     CreateAnalyzer,
     CreatePartitions,
+    CreatePublication,
     CreateRole,
     CreateSchema,
+    CreateSubscription,
     CreateTable,
     CreateView,
     DiskFilled,
     DropAnalyzer,
     DropPartitions,
+    DropPublication,
     DropRepository,
     DropRole,
     DropSchema,
+    DropSubscription,
     DropTable,
     DropView,
+    EnableSubscription,
     EndRestore,
     EndSnapshot,
     GrantRoles,
@@ -71,6 +77,7 @@ from cratepy.model.commands import (
     ShardFailed,
     ShardsStarted,
     SwapTables,
+    SyncSubscription,
 )
 from cratepy.model.partitions import tables_with_shards
 from cratepy.model.plan import (
@@ -87,10 +94,12 @@ from cratepy.model.plan import (
     Plan,
     PutRepositoryPlan,
     QueryPlan,
+    ReadPublicationPlan,
     ResizePlan,
     RestoreSnapshotPlan,
     RolePlan,
     StatementContext,
+    SubscribePlan,
     UpdatePlan,
 )
 from cratepy.model.relations import OutputColumn
@@ -218,6 +227,13 @@ def affected(command: Command, before: ClusterState, after: ClusterState) -> int
             | DropAnalyzer()
             | SetClusterSettings()
             | DropRepository()
+            | AlterPublication()
+            | CreatePublication()
+            | DropPublication()
+            | CreateSubscription()
+            | DropSubscription()
+            | EnableSubscription()
+            | SyncSubscription()
         ):
             return 1
         case (
@@ -342,11 +358,14 @@ def classification(plan: Plan) -> str:
             | CreateTableAsPlan()
             | RolePlan()
             | ResizePlan()
+            | SubscribePlan()
             | PutRepositoryPlan()
             | CreateSnapshotPlan()
             | DropSnapshotPlan()
             | RestoreSnapshotPlan()
         ):
             return "DDL"
+        case ReadPublicationPlan():
+            return REPLICATION
         case _:
             return "MANAGEMENT"

@@ -16,9 +16,9 @@ from typing import Any
 class LoopThread:
     """An asyncio loop in a daemon thread; ``close`` ends it."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = "engine-loop") -> None:
         self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._run, name="engine-loop", daemon=True)
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def _run(self) -> None:

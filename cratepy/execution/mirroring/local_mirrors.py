@@ -67,7 +67,7 @@ class LocalMirrors:
         wanted = {}
         for uuid, table in state.tables.items():
             source = table.definition.mirror_of
-            if source is None:
+            if source is None or (source.subscription and not state.subscriptions[source.subscription].is_enabled):
                 continue
             for routing in table.routing:
                 copy, primary = self._store.shard(uuid, routing.shard), routing.primary

@@ -18,7 +18,9 @@ import trio
 from cratepy.clock import Clock
 from cratepy.execution.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
 from cratepy.execution.mirroring.local_mirrors import LocalMirrors
+from cratepy.execution.mirroring.publisher import Publisher
 from cratepy.execution.mirroring.resizing import Resizer
+from cratepy.execution.mirroring.subscriber import Subscriber
 from cratepy.model.mirrors import MirrorSource
 
 if TYPE_CHECKING:
@@ -41,6 +43,8 @@ class MirrorService:
         self._changes = ChangeRequests(cluster=cluster, store=store)
         self._mirrors = LocalMirrors(cluster=cluster, store=store, fetch=self._fetch, show_everywhere=show_everywhere)
         self.resizer = Resizer(cluster=cluster, clock=clock)
+        self.publisher = Publisher(cluster=cluster, changes=self._changes)
+        self.subscriber = Subscriber(cluster=cluster, clock=clock)
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -48,6 +52,9 @@ class MirrorService:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._mirrors.run)
             nursery.start_soon(self.resizer.run)
+            nursery.start_soon(self.subscriber.run)
 
     async def _fetch(self, source: MirrorSource, request: ReadChanges) -> ShardChanges:
+        if source.subscription:
+            return await self.subscriber.changes(source.subscription, request)
         return await self._changes.read(request)

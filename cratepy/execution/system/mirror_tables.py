@@ -6,9 +6,13 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from cratepy.cluster.resizes import waits_for
-from cratepy.execution.system.information_schema import entries_with_shards
+from cratepy.execution.system.information_schema import entries_with_shards, user_tables
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.partitions import ident_of
+from cratepy.model.names import SUPERUSER
+from cratepy.model.oids import constraint_oid, replication_oid, role_oid
+from cratepy.model.partitions import ident_of, tables_with_shards
+from cratepy.model.publications import Publication, Subscription
+from cratepy.model.schema import TableDefinition
 
 
 def _resizes(view: SystemView) -> Iterator[Row]:
@@ -36,4 +40,93 @@ def _resizes(view: SystemView) -> Iterator[Row]:
         }
 
 
+def _published(view: SystemView) -> Iterator[tuple[Publication, TableDefinition]]:
+    tables = user_tables(view.state)
+    for publication in view.state.publications.values():
+        yield from ((publication, table) for table in tables if publication.offers(table, view.state.roles))
+
+
+def _publications(view: SystemView) -> Iterator[Row]:
+    for publication in view.state.publications.values():
+        yield {
+            "oid": replication_oid("publication", publication.name),
+            "pubname": publication.name,
+            "pubowner": role_oid(publication.owner),
+            "puballtables": publication.tables is None,
+            "pubviaroot": False,
+            **dict.fromkeys(("pubinsert", "pubupdate", "pubdelete", "pubtruncate"), True),
+        }
+
+
+def _publication_tables(view: SystemView) -> Iterator[Row]:
+    for publication, table in _published(view):
+        yield {
+            "pubname": publication.name,
+            "schemaname": table.name.schema,
+            "tablename": table.name.name,
+            "attnames": [column.name for column in table.columns],
+        }
+
+
+def _publication_relations(view: SystemView) -> Iterator[Row]:
+    for publication, table in _published(view):
+        if publication.tables is not None:
+            yield {
+                "oid": constraint_oid(table.oid, f"publication {publication.name}"),
+                "prpubid": replication_oid("publication", publication.name),
+                "prrelid": table.oid,
+            }
+
+
+def _own_subscriptions(view: SystemView) -> list[Subscription]:
+    return [one for one in view.state.subscriptions.values() if view.context.user in (SUPERUSER, one.owner)]
+
+
+def _subscriptions(view: SystemView) -> Iterator[Row]:
+    for subscription in _own_subscriptions(view):
+        yield {
+            "oid": replication_oid("subscription", subscription.name),
+            "subdbid": 0,
+            "subname": subscription.name,
+            "subowner": subscription.owner,
+            "subenabled": subscription.is_enabled,
+            "subbinary": True,
+            "substream": True,
+            "subconninfo": f"{subscription.address}?user=*&password=*&sslmode={subscription.address.sslmode}",
+            "subpublications": list(subscription.publications),
+        }
+
+
+def _subscription_relations(view: SystemView) -> Iterator[Row]:
+    """A row for each table, and one without a table if the subscription as a whole has a problem."""
+    for subscription in _own_subscriptions(view):
+        oid = replication_oid("subscription", subscription.name)
+        for table in user_tables(view.state):
+            if table.subscription == subscription.name:
+                state, reason = _state_of(view, table)
+                yield {"srsubid": oid, "srrelid": table.oid, "srsubstate": state, "srsubstate_reason": reason}
+        if subscription.problem:
+            yield {"srsubid": oid, "srsubstate": "e", "srsubstate_reason": subscription.problem}
+
+
+def _state_of(view: SystemView, table: TableDefinition) -> tuple[str, str | None]:
+    """CrateDB's letters: initializing, data is being copied, running, error."""
+    entries = tables_with_shards(view.state, table.uuid)
+    shards = [routing.mirrored for uuid in entries for routing in view.state.tables[uuid].routing]
+    begun = [checkpoint for checkpoint in shards if checkpoint is not None]
+    for checkpoint in begun:
+        if checkpoint.problem:
+            return "e", checkpoint.problem
+    if sum(checkpoint.caught_up >= 0 for checkpoint in begun) == len(shards):
+        return "r", None
+    return ("d", f"{sum(one.percent for one in begun) / len(shards):.0f} % copied") if begun else ("i", None)
+
+
 SYS: Final[Mapping[str, Provider]] = {"resizes": _resizes}
+PG_CATALOG: Final[Mapping[str, Provider]] = {
+    "pg_publication": _publications,
+    "pg_publication_rel": _publication_relations,
+    "pg_publication_tables": _publication_tables,
+    "pg_subscription": _subscriptions,
+    "pg_subscription_rel": _subscription_relations,
+}

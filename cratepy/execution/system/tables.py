@@ -38,6 +38,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
         ("pg_catalog", pg_catalog.PROVIDERS),
         ("pg_catalog", pg_session.PROVIDERS),
         ("pg_catalog", roles.PG_CATALOG),
+        ("pg_catalog", mirror_tables.PG_CATALOG),
         ("sys", sys_cluster.PROVIDERS),
         ("sys", roles.SYS),
         ("sys", sys_node.PROVIDERS),

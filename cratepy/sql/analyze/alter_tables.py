@@ -21,7 +21,7 @@ from cratepy.model.names import RelationName, check_column_name, check_relation_
 from cratepy.model.plan import ResizePlan
 from cratepy.model.schema import NEW_COLUMN_IDS, CheckConstraint, ColumnDefinition, TableDefinition
 from cratepy.model.search import IndexDefinition, part_path
-from cratepy.model.table_blocks import check_blocks
+from cratepy.model.table_blocks import check_blocks, check_replication
 from cratepy.model.types import DataType, Field, array_of, object_of
 from cratepy.sql.analyze import alter_columns, table_definitions
 from cratepy.sql.analyze.catalog import SystemTable
@@ -50,7 +50,9 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
         return _rename(context, node)
     names = [name for name, _ in node.settings] if node.action == "set" else node.names
     is_of_blocks = node.action in ("set", "reset") and all(name.startswith("blocks.") for name in names)
-    table = context.catalog.table(node.name, "ALTER BLOCKS" if is_of_blocks else "ALTER")
+    table = context.catalog.table(
+        node.name, "ALTER BLOCKS" if is_of_blocks else "ALTER", is_local=node.action in ("set", "reset", "reroute")
+    )
     partition = partition_uuid(context, table, node.partition) if node.partition else ""
     if partition and node.action not in ("set", "reset", "open", "close", "reroute"):
         raise UnsupportedFeature("Columns and constraints are those of the whole table: PARTITION cannot be used here")
@@ -135,6 +137,7 @@ def _rename(context: Context, node: statement_tree.AlterTableNode) -> Command:
     check_relation_name(target)
     if isinstance(found, TableDefinition):
         check_blocks(found, "ALTER RENAME")
+        check_replication(found, "ALTER RENAME")
     if context.catalog.find((target.schema, target.name)) is not None:
         raise SQLParseError(f"Cannot rename table {found.name} to {target}, table {target} already exists")
     return RenameTable(name=found.name, new_name=node.names[0])
@@ -153,6 +156,8 @@ def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTa
                 raise SQLParseError(f"Invalid options for ALTER CLUSTER SWAP TABLE: {name}")
     source = context.catalog.table(node.source, "ALTER")
     target = context.catalog.table(node.target, "ALTER")
+    for table in (source, target):
+        check_replication(table, "ALTER RENAME")
     return SwapTables(source=source.name, target=target.name, drops_source=drops_source, active_shards=active)
 
 

@@ -17,6 +17,7 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold
 from cratepy.sql.analyze.copy_streams import copy_stream
 from cratepy.sql.analyze.missing import missing_object
+from cratepy.sql.analyze.publications import replication_statement
 from cratepy.sql.analyze.queries import analyze_query
 from cratepy.sql.analyze.rights import check_rights
 from cratepy.sql.analyze.roles import administer_roles
@@ -100,6 +101,15 @@ def _statement(
             | statement_tree.RestoreSnapshotNode()
         ):
             return snapshots.keep_or_restore(context, node)
+        case (
+            statement_tree.PublicationNode()
+            | statement_tree.CreateSubscriptionNode()
+            | statement_tree.AlterSubscriptionNode()
+            | statement_tree.DropReplicationNode()
+            | statement_tree.ReadPublicationNode()
+        ):
+            analyzed = replication_statement(context, node)
+            return analyzed, analyzed.tag
         case statement_tree.CopyToNode():
             return exports.copy_to(context, node), "COPY"
         case (

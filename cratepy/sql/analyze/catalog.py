@@ -18,7 +18,7 @@ from cratepy.model.schema import TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import SystemColumns, system_tables
-from cratepy.model.table_blocks import check_blocks
+from cratepy.model.table_blocks import check_blocks, check_replication
 from cratepy.sql.analyze.similar import similar_names
 
 
@@ -123,14 +123,19 @@ class CatalogView:
             raise SchemaUnknown(f"Schema '{schema}' unknown")
         raise RelationUnknown(f"Relation '{schema}.{name}' unknown{self._suggestion((schema,), name)}")
 
-    def table(self, parts: tuple[str, ...], operation: str) -> TableDefinition:
-        """A user table that the operation is allowed on; its blocks are looked at, too."""
+    def table(self, parts: tuple[str, ...], operation: str, *, is_local: bool = False) -> TableDefinition:
+        """A user table that the operation is allowed on; its blocks are looked at, too.
+
+        ``is_local``: it changes only how this cluster keeps the table, so a subscribed one allows it.
+        """
         found = self.relation(parts, permission=_PERMISSIONS.get(operation, "DDL"))
         if not isinstance(found, TableDefinition):
             raise OperationOnInaccessibleRelation(
                 f'The relation "{found.name}" doesn\'t support or allow {operation} operations'
             )
         check_blocks(found, operation)
+        if not is_local:
+            check_replication(found, operation)
         return found
 
     def new_name(self, parts: tuple[str, ...]) -> RelationName:

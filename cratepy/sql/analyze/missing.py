@@ -8,10 +8,8 @@ from __future__ import annotations
 
 from cratepy.errors import (
     CrateError,
-    PublicationUnknown,
     RelationUnknown,
     ResourceUnknown,
-    SubscriptionUnknown,
     UserFunctionUnknown,
 )
 from cratepy.model.plan import NoOperationPlan
@@ -32,10 +30,6 @@ def missing_object(context: Context, node: statement_tree.MissingObject) -> tupl
 def _error(context: Context, node: statement_tree.MissingObject) -> CrateError:
     name = node.name[-1]
     match node.kind:
-        case "publication":
-            return PublicationUnknown(f"Publication '{name}' unknown")
-        case "subscription":
-            return SubscriptionUnknown(f"Subscription '{name}' unknown")
         case "server":
             return ResourceUnknown(f"Server `{name}` not found")
         case "function":

@@ -25,6 +25,10 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.DropRoleNode()
             | statement_tree.PrivilegesNode()
             | statement_tree.AlterClusterStatement()
+            | statement_tree.PublicationNode()
+            | statement_tree.CreateSubscriptionNode()
+            | statement_tree.AlterSubscriptionNode()
+            | statement_tree.DropReplicationNode()
         ):
             access.require("AL")
         case statement_tree.AlterRoleNode():
@@ -74,6 +78,8 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             raise MissingPrivilege(f"Only '{SUPERUSER}' may read and write files of a node")
         case statement_tree.ExplainStatement() | statement_tree.DeclareStatement():
             pass  # as what is explained or declared
+        case statement_tree.ReadPublicationNode():
+            pass  # for each table that it reads, when it runs
         case statement_tree.KillStatement():
             pass  # finds only what is the user's own
         case (

@@ -1,4 +1,4 @@
-"""The grammar of statements on kinds of objects that this server has none of: functions, servers, publications …
+"""The grammar of statements on kinds of objects that this server has none of: functions, servers, blob tables …
 
 In: a cursor at DROP or ALTER. Out: a MissingObject, or None: it is another statement. A module of its own because all that can be
 said of such an object is that it is not there, which is what ``DROP … IF EXISTS`` of a client's script asks.
@@ -15,8 +15,6 @@ from cratepy.sql.parse.typenames import parse_type
 #: Words behind DROP or ALTER → the kind of object.
 _KINDS: dict[tuple[str, ...], str] = {
     ("server",): "server",
-    ("publication",): "publication",
-    ("subscription",): "subscription",
     ("function",): "function",
     ("blob", "table"): "blob table",
     ("foreign", "table"): "foreign table",

@@ -5,6 +5,8 @@ Queries and expressions are in :mod:`cratepy.sql.parse.tree`.
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from cratepy.sql.parse.tree import Node, Query, SelectItem, TypeName
@@ -378,6 +380,41 @@ class RestoreSnapshotNode(msgspec.Struct, frozen=True, kw_only=True):
     options: tuple[tuple[str, Node], ...] = ()
 
 
+class PublicationNode(msgspec.Struct, frozen=True, kw_only=True):
+    """CREATE PUBLICATION, or what ALTER PUBLICATION does with tables. ``tables`` is None for all."""
+
+    name: str
+    action: Literal["create", "add", "drop", "set"]
+    tables: tuple[tuple[str, ...], ...] | None
+
+
+class CreateSubscriptionNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    connection: Node
+    publications: tuple[str, ...]
+    options: tuple[tuple[str, Node], ...] = ()
+
+
+class AlterSubscriptionNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    is_enabled: bool
+
+
+class DropReplicationNode(msgspec.Struct, frozen=True, kw_only=True):
+    """``kind``: publication or subscription."""
+
+    kind: str
+    name: str
+    if_exists: bool
+
+
+class ReadPublicationNode(msgspec.Struct, frozen=True):
+    request: Node
+
+
+ReplicationStatement = (
+    PublicationNode | CreateSubscriptionNode | AlterSubscriptionNode | DropReplicationNode | ReadPublicationNode
+)
 Statement = (
     Query
     | CreateTableNode
@@ -420,6 +457,7 @@ Statement = (
     | CreateSnapshotNode
     | DropSnapshotNode
     | RestoreSnapshotNode
+    | ReplicationStatement
 )
 
 

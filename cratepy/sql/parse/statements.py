@@ -13,6 +13,12 @@ from cratepy.sql.parse.columns import parse_like, parse_settings, parse_table_el
 from cratepy.sql.parse.copies import parse_copy
 from cratepy.sql.parse.expressions import parse_expression, parse_list, parse_value, starts_query
 from cratepy.sql.parse.missing import parse_missing
+from cratepy.sql.parse.publications import (
+    parse_alter_replication,
+    parse_create_replication,
+    parse_drop_replication,
+    parse_read_publication,
+)
 from cratepy.sql.parse.queries import parse_qualified_name, parse_query, parse_select_items
 from cratepy.sql.parse.roles import parse_alter_role, parse_create_role, parse_drop_role, parse_privileges
 from cratepy.sql.parse.session_statements import (
@@ -88,6 +94,8 @@ def _create(cursor: Cursor) -> Statement:
         return parse_create_repository(cursor)
     if not or_replace and cursor.take("snapshot"):
         return parse_create_snapshot(cursor)
+    if not or_replace and cursor.key in ("publication", "subscription"):
+        return parse_create_replication(cursor)
     if not or_replace and cursor.key in ("user", "role") and cursor.peek() != "mapping":
         return parse_create_role(cursor)
     return _refused(cursor, start)
@@ -102,8 +110,6 @@ _UNSUPPORTED: Final = (
     ("create", "foreign", "table"),
     ("create", "user", "mapping"),
     ("drop", "user", "mapping"),
-    ("create", "publication"),
-    ("create", "subscription"),
     ("alter", "blob", "table"),
 )
 
@@ -168,6 +174,8 @@ def _drop(cursor: Cursor) -> Statement:
         return parse_drop_repository(cursor)
     if cursor.take("snapshot"):
         return parse_drop_snapshot(cursor)
+    if cursor.key in ("publication", "subscription"):
+        return parse_drop_replication(cursor)
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":
         cursor.advance()
         return parse_drop_role(cursor)
@@ -196,6 +204,8 @@ def _alter(cursor: Cursor) -> Statement:
         return parse_alter_role(cursor)
     if cursor.take("repository"):
         return parse_alter_repository(cursor)
+    if cursor.key in ("publication", "subscription"):
+        return parse_alter_replication(cursor)
     if not cursor.take("table"):
         cursor.rewind(start)
         missing = parse_missing(cursor)
@@ -391,6 +401,7 @@ _STATEMENTS: Final[dict[str, Callable[[Cursor], Statement]]] = {
     "unlisten": parse_notification,
     "notify": parse_notification,
     "kill": parse_kill,
+    "read": parse_read_publication,
     "restore": parse_restore_snapshot,
     "grant": parse_privileges,
     "deny": parse_privileges,

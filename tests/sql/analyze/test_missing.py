@@ -40,7 +40,7 @@ def test_it_is_said_not_to_be_there(text: str, error: str) -> None:
     [
         ("drop blob table if exists nosuch", 0),
         ("drop function if exists nosuch()", 1),
-        ("drop publication if exists nosuch", 1),
+        ("drop server if exists other", 1),
         ("drop server if exists nosuch", 1),
     ],
 )

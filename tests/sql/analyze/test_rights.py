@@ -12,6 +12,7 @@ from cratepy.cluster.commands import apply
 from cratepy.errors import CrateError, MissingPrivilege, RelationUnknown, SchemaUnknown
 from cratepy.model.commands import ChangePrivileges, CreateRole
 from cratepy.model.names import RelationName
+from cratepy.model.publications import Subscription, publisher_address
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import PERMISSIONS, Privilege, Role, Securable
 from cratepy.model.schema import ViewDefinition
@@ -25,8 +26,13 @@ USER = "eve"
 VIEW = ViewDefinition(name=RelationName("doc", "v"), oid=9, sql="SELECT id FROM t", owner="crate")
 _WITH_ANALYZER = with_tables("CREATE ANALYZER a (TOKENIZER standard)", state=TABLES)
 REPOSITORY = Repository(name="r", type="fs", settings={"location": "r"})
+SUBSCRIPTION = Subscription(
+    id="1", name="s", owner=USER, address=publisher_address("crate://localhost?user=u"), publications=("p",)
+)
 STATE = apply(
-    msgspec.structs.replace(_WITH_ANALYZER, views={"doc.v": VIEW}, repositories={"r": REPOSITORY}),
+    msgspec.structs.replace(
+        _WITH_ANALYZER, views={"doc.v": VIEW}, repositories={"r": REPOSITORY}, subscriptions={"s": SUBSCRIPTION}
+    ),
     CreateRole(Role(name=USER, is_user=True)),
 )
 #: Statements with what each needs: permission and object; the superuser alone may run one that needs ``crate``.
@@ -78,7 +84,15 @@ NEEDS = {
     "EXPLAIN SELECT * FROM t": "DQL doc.t",
     "ANALYZE": "AL",
     "LISTEN x": "",
-    "DROP PUBLICATION IF EXISTS p": "",
+    "DROP SERVER IF EXISTS s": "",
+    "CREATE PUBLICATION p FOR ALL TABLES": "AL",
+    "CREATE PUBLICATION p FOR TABLE t": "AL, DQL doc.t, DML doc.t, DDL doc.t",
+    "DROP PUBLICATION IF EXISTS p": "AL",
+    "CREATE SUBSCRIPTION n CONNECTION 'crate://localhost?user=u' PUBLICATION p": "AL",
+    "ALTER SUBSCRIPTION s DISABLE": "AL",
+    "DROP SUBSCRIPTION s": "AL",
+    "READ PUBLICATION '{}'": "",
+    "ALTER TABLE t SET (number_of_shards = 8)": "DDL doc.t",
     "CREATE USER n": "AL",
     "ALTER USER n SET (password = 'x')": "AL",
     "ALTER USER eve SET (password = 'x')": "",

@@ -1,0 +1,59 @@
+"""Commands about publications, applied to the cluster state."""
+
+from __future__ import annotations
+
+from typing import assert_never
+
+import msgspec
+
+from cratepy.cluster.table_commands import with_definitions
+from cratepy.errors import PublicationAlreadyExists, PublicationUnknown, SQLParseError
+from cratepy.model.commands import AlterPublication, CreatePublication, DropPublication, PublicationCommand
+from cratepy.model.publications import Publication
+from cratepy.model.state import ClusterState
+
+replace = msgspec.structs.replace
+
+
+def change_publications(state: ClusterState, command: PublicationCommand) -> ClusterState:
+    """Raises CrateError."""
+    publications = dict(state.publications)
+    match command:
+        case CreatePublication(publication):
+            if publication.name in publications:
+                raise PublicationAlreadyExists(f"Publication '{publication.name}' already exists")
+            publications[publication.name] = publication
+        case AlterPublication(name=name):
+            publications[name] = _altered(publications.get(name), command)
+        case DropPublication(name):
+            publications.pop(name, None)
+        case _:
+            assert_never(command)
+    return state if publications == state.publications else _marked(replace(state, publications=publications))
+
+
+def _altered(publication: Publication | None, command: AlterPublication) -> Publication:
+    if publication is None:
+        raise PublicationUnknown(f"Publication '{command.name}' unknown")
+    if publication.tables is None:
+        raise SQLParseError(
+            f"Publication '{command.name}' is defined as FOR ALL TABLES, adding or dropping tables is not supported"
+        )
+    known, given = set(publication.tables), set(command.tables)
+    tables = {"add": known | given, "drop": known - given, "set": given}[command.action]
+    return replace(publication, tables=tuple(sorted(tables)))
+
+
+def publish_new_tables(state: ClusterState) -> ClusterState:
+    """After tables were made: a publication of all tables has them, too."""
+    return _marked(state) if any(one.tables is None for one in state.publications.values()) else state
+
+
+def _marked(state: ClusterState) -> ClusterState:
+    """Each table says whether it is published: its shards keep their deletes then."""
+    changed = [
+        replace(table.definition, is_published=not table.definition.is_published)
+        for table in state.tables.values()
+        if table.definition.is_published != any(one.names(table.definition) for one in state.publications.values())
+    ]
+    return with_definitions(state, changed) if changed else state

@@ -1,0 +1,228 @@
+"""Commands about subscriptions, applied to the cluster state: their mirrors follow what the publisher says of its tables.
+
+A new table or partition there gets a mirror here, columns follow, and a partition that was dropped is dropped. A table that is
+published no more, or was dropped, stays here as an ordinary table: a mistake in one cluster does not delete a table in two. Name,
+shards and settings of a mirror are this cluster's own once it is made.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final, assert_never
+
+import msgspec
+
+from cratepy import limits
+from cratepy.cluster import allocation
+from cratepy.cluster.table_commands import check_shards, relation_exists, with_definitions, without_tables
+from cratepy.errors import (
+    CrateError,
+    PublicationUnknown,
+    RelationAlreadyExists,
+    SubscriptionAlreadyExists,
+    SubscriptionRefused,
+    SubscriptionUnknown,
+)
+from cratepy.model.commands import (
+    CreateSubscription,
+    DropSubscription,
+    EnableSubscription,
+    SubscriptionCommand,
+    SyncSubscription,
+)
+from cratepy.model.mirrors import MirrorSource
+from cratepy.model.names import check_relation_name
+from cratepy.model.partitions import partitions_of
+from cratepy.model.publications import PublishedTables, Subscription
+from cratepy.model.schema import Partition, TableDefinition
+from cratepy.model.state import ClusterState, TableState
+
+replace = msgspec.structs.replace
+#: Settings that are about the publisher's nodes, or say what it does to its rows.
+_PUBLISHERS_OWN: Final = ("blocks.", "routing.allocation.", "retention.")
+
+
+def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoided: Collection[str]) -> ClusterState:
+    """Raises CrateError."""
+    match command:
+        case CreateSubscription(subscription=subscription, published=published):
+            if subscription.name in state.subscriptions:
+                raise SubscriptionAlreadyExists(f"Subscription '{subscription.name}' already exists")
+            if published is None:
+                return _with_subscription(state, subscription)
+            state, problems = _synced(state, subscription, published, avoided)
+            if problems:
+                raise problems[0]
+            return state
+        case EnableSubscription(name=name, is_enabled=is_enabled):
+            if name not in state.subscriptions:
+                raise SubscriptionUnknown(f"Subscription '{name}' unknown")
+            return _with_subscription(state, replace(state.subscriptions[name], is_enabled=is_enabled))
+        case SyncSubscription(name=name, published=published):
+            known = state.subscriptions.get(name)
+            if known is None or known.id != command.id or not known.is_enabled:
+                return state
+            if published is None:
+                return _with_subscription(state, replace(known, problem=command.problem))
+            return _synced(state, known, published, avoided)[0]
+        case DropSubscription(name):
+            state = _released(state, _mirrors(state, name).values())
+            return replace(state, subscriptions={key: one for key, one in state.subscriptions.items() if key != name})
+        case _:
+            assert_never(command)
+
+
+def _with_subscription(state: ClusterState, subscription: Subscription) -> ClusterState:
+    if state.subscriptions.get(subscription.name) == subscription:
+        return state
+    return replace(state, subscriptions={**state.subscriptions, subscription.name: subscription})
+
+
+def _synced(
+    state: ClusterState, subscription: Subscription, published: PublishedTables, avoided: Collection[str]
+) -> tuple[ClusterState, list[CrateError]]:
+    """The state with all that can be followed, and what cannot."""
+    if published.cluster_uuid == state.coordination.cluster_uuid:
+        raise SubscriptionRefused(f"{subscription.address} is this cluster itself")
+    if subscription.cluster_uuid not in ("", published.cluster_uuid):
+        raise SubscriptionRefused(f"{subscription.address} is another cluster than the one that was subscribed to")
+    if published.version < subscription.version:
+        return state, []
+    before = state
+    problems: list[CrateError] = [PublicationUnknown(f"Publication '{name}' unknown") for name in published.unknown]
+    mirrors = _mirrors(state, subscription.name)
+    partitions: dict[str, list[TableDefinition]] = {}
+    for remote in published.tables:
+        if remote.partition is not None:
+            partitions.setdefault(remote.partition.table_uuid, []).append(remote)
+    for remote in published.tables:
+        if remote.partition is None:
+            try:
+                state, table = _follow_table(state, subscription, remote, _take(mirrors, remote), avoided)
+                state = _follow_partitions(state, subscription, table, partitions.get(remote.uuid, ()), avoided)
+            except CrateError as error:
+                problems.append(error)
+    state = _released(state, (table for source, table in mirrors.items() if source not in published.withheld))
+    if state is not before:
+        subscription = replace(subscription, version=published.version)
+    problem = problems[0].message if problems else ""
+    state = _with_subscription(state, replace(subscription, cluster_uuid=published.cluster_uuid, problem=problem))
+    return state, problems
+
+
+def _mirrors(state: ClusterState, subscription: str) -> dict[str, TableDefinition]:
+    """The tables of a subscription by the uuids of their sources."""
+    tables = (table.definition for table in state.tables.values())
+    return _by_source(table for table in tables if table.subscription == subscription and table.is_relation)
+
+
+def _by_source(mirrors: Iterable[TableDefinition]) -> dict[str, TableDefinition]:
+    return {mirror.mirror_of.uuid: mirror for mirror in mirrors if mirror.mirror_of is not None}
+
+
+def _take(mirrors: dict[str, TableDefinition], remote: TableDefinition) -> TableDefinition | None:
+    """Remove and return the mirror of a table or partition, which may have been resized since."""
+    return next((mirrors.pop(source) for source in remote.uuids if source in mirrors), None)
+
+
+def _source(subscription: Subscription, remote: TableDefinition) -> MirrorSource:
+    if (
+        not 0 < remote.shards <= min(limits.TABLE_SHARDS_MAX, remote.routing_shards)
+        or remote.routing_shards % remote.shards
+    ):
+        raise SubscriptionRefused(f"The publisher's table '{remote.name}' has a number of shards that cannot be")
+    return MirrorSource(remote.uuid, remote.shards, remote.routing_shards, subscription.name)
+
+
+def _follow_table(
+    state: ClusterState,
+    subscription: Subscription,
+    remote: TableDefinition,
+    known: TableDefinition | None,
+    avoided: Collection[str],
+) -> tuple[ClusterState, TableDefinition]:
+    wanted = replace(remote.detached(), is_closed=False, mirror_of=_source(subscription, remote))
+    if known is None:
+        check_relation_name(remote.name)
+        if relation_exists(state, remote.name):
+            raise RelationAlreadyExists(
+                f"Subscription '{subscription.name}' cannot be created as included relation '{remote.name}' already exists"
+            )
+        settings = {name: value for name, value in remote.settings.items() if not name.startswith(_PUBLISHERS_OWN)}
+        state, (made,) = _with_new(state, subscription, [replace(wanted, settings=settings)], avoided)
+        return state, made
+    wanted = replace(
+        wanted,
+        name=known.name,
+        uuid=known.uuid,
+        oid=known.oid,
+        shards=known.shards,
+        routing_shards=known.routing_shards,
+        replicas=known.replicas,
+        settings=known.settings,
+        is_published=known.is_published,
+        version=known.version,
+    )
+    return (state if wanted == known else with_definitions(state, (wanted,))), wanted
+
+
+def _follow_partitions(
+    state: ClusterState,
+    subscription: Subscription,
+    table: TableDefinition,
+    remotes: Sequence[TableDefinition],
+    avoided: Collection[str],
+) -> ClusterState:
+    mirrors = _by_source(state.tables[one].definition for one in partitions_of(state, table.uuid).by_oid.values())
+    new, resized = [], []
+    for remote in remotes:
+        assert remote.partition is not None
+        known, source = _take(mirrors, remote), _source(subscription, remote)
+        if known is None:
+            new.append(
+                replace(
+                    remote.detached(),
+                    name=table.name,
+                    replicas=table.replicas,
+                    settings=table.settings,
+                    is_closed=False,
+                    partition=Partition(table.uuid, remote.partition.values),
+                    mirror_of=source,
+                )
+            )
+        elif known.mirror_of != source:
+            resized.append(replace(known, mirror_of=source))
+    if mirrors:
+        state = without_tables(state, [gone.uuid for gone in mirrors.values()])
+    if resized:
+        state = with_definitions(state, resized)
+    return _with_new(state, subscription, new, avoided)[0] if new else state
+
+
+def _with_new(
+    state: ClusterState, subscription: Subscription, wanted: Sequence[TableDefinition], avoided: Collection[str]
+) -> tuple[ClusterState, list[TableDefinition]]:
+    """With these tables or partitions, under identities of this cluster."""
+    check_shards(state, sum(one.shards for one in wanted if not one.partitioned_by))
+    made = [
+        replace(
+            one, oid=oid, version=1, uuid=str(uuid.uuid5(uuid.NAMESPACE_OID, f"{subscription.id} {one.uuid} {oid}"))
+        )
+        for oid, one in enumerate(wanted, state.next_oid)
+    ]
+    placed = {table.definition.uuid: table for table in allocation.new_tables(state, made, avoided)}
+    return replace(state, tables={**state.tables, **placed}, next_oid=state.next_oid + len(made)), made
+
+
+def _released(state: ClusterState, tables: Iterable[TableDefinition]) -> ClusterState:
+    """These tables and their partitions are mirrors no more."""
+    changed = {}
+    for table in tables:
+        for one in (table.uuid, *partitions_of(state, table.uuid).by_oid.values()):
+            entry = state.tables[one]
+            changed[one] = TableState(
+                replace(entry.definition, mirror_of=None, version=entry.definition.version + 1),
+                tuple(replace(routing, mirrored=None) for routing in entry.routing),
+            )
+    return replace(state, tables={**state.tables, **changed}) if changed else state

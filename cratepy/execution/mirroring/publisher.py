@@ -1,0 +1,101 @@
+"""Answers subscribers. They are clients like any other, with a user and its privileges, and have one statement::
+
+    READ PUBLICATION $1     $1: JSON of ListTables or ReadChanges; one row: base64 of the msgpack of PublishedTables or ShardChanges
+
+Nothing is kept here for a subscriber, so one that is gone costs the publisher nothing.
+"""
+
+from __future__ import annotations
+
+import base64
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import trio
+
+from cratepy.errors import BadRequest, RelationUnknown
+from cratepy.execution.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
+from cratepy.model.partitions import full_definition, partitions_of
+from cratepy.model.publications import PublishedTables
+from cratepy.model.roles import Access
+from cratepy.model.schema import TableDefinition
+from cratepy.model.state import ClusterState
+from cratepy.model.table_blocks import check_blocks
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+
+class ListTables(msgspec.Struct, frozen=True, tag_field="$", tag="tables", kw_only=True):
+    publications: tuple[str, ...]
+    #: The version of the list that the subscriber has: the answer is nil while it is the newest.
+    known_version: int = -1
+
+
+_decode_request: Final = msgspec.json.Decoder(ListTables | ReadChanges).decode
+
+
+class Publisher:
+    """See the module."""
+
+    def __init__(self, *, cluster: ClusterService, changes: ChangeRequests) -> None:
+        self._cluster = cluster
+        self._changes = changes
+
+    async def answer(self, text: str, user: str) -> str:
+        """Raises CrateError."""
+        try:
+            request = _decode_request(text)
+        except msgspec.MsgspecError as error:
+            raise BadRequest(f"READ PUBLICATION is for subscribers, and this is no request of one: {error}") from error
+        await self._cluster.require_master()
+        state = self._cluster.state
+        if isinstance(request, ListTables):
+            return await trio.to_thread.run_sync(lambda: _encoded(_table_list(state, request, user)))
+        _check_readable(state, request, user)
+        return await trio.to_thread.run_sync(_encoded, await self._changes.read(request))
+
+
+def _encoded(answer: PublishedTables | ShardChanges | None) -> str:
+    return base64.b64encode(msgspec.msgpack.encode(answer)).decode()
+
+
+def _table_list(state: ClusterState, request: ListTables, user: str) -> PublishedTables | None:
+    if request.known_version == state.version:
+        return None
+    publications = [one for name, one in state.publications.items() if name in request.publications]
+    access = Access(state.roles, user)
+    tables: list[TableDefinition] = []
+    withheld: list[str] = []
+    for entry in state.tables.values():
+        table = entry.definition
+        if not any(one.names(table) for one in publications):
+            continue
+        is_offered = any(one.offers(table, state.roles) for one in publications)
+        if is_offered and access.may("DQL", table.name.schema, table.name.name):
+            partitions = partitions_of(state, table.uuid).by_oid.values()
+            tables += [table, *(state.tables[uuid].definition for uuid in partitions)]
+        else:
+            withheld += table.uuids
+    return PublishedTables(
+        cluster_uuid=state.coordination.cluster_uuid,
+        version=state.version,
+        tables=tuple(tables),
+        withheld=tuple(withheld),
+        unknown=tuple(name for name in request.publications if name not in state.publications),
+    )
+
+
+def _check_readable(state: ClusterState, request: ReadChanges, user: str) -> None:
+    refusal = RelationUnknown(f"The table is not published, or user '{user}' has no DQL privilege on it")
+    entry = state.tables.get(request.table_uuid)
+    if entry is None:
+        raise refusal
+    partition = entry.definition.partition
+    table = entry.definition if partition is None else state.tables[partition.table_uuid].definition
+    is_offered = any(one.offers(table, state.roles) for one in state.publications.values())
+    if not is_offered or not Access(state.roles, user).may("DQL", table.name.schema, table.name.name):
+        raise refusal
+    check_blocks(full_definition(state, entry), "READ")
+    if not 0 <= request.shard < len(entry.routing) or not 0 < request.wanted.modulus < 2**31:
+        raise BadRequest(f"Table '{table.name}' has no such shard")

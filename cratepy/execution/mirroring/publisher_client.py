@@ -1,0 +1,110 @@
+"""The connections of a subscription to its publisher: asyncpg, on an asyncio loop beside trio."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import asyncpg
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.errors import PublisherUnreachable, SubscriptionRefused
+from cratepy.execution.engine.loop import LoopThread
+from cratepy.execution.mirroring.change_requests import ReadChanges, ShardChanges
+from cratepy.execution.mirroring.publisher import ListTables
+from cratepy.model.publications import PublishedTables, PublisherAddress
+
+_T = TypeVar("_T")
+_decode_tables: Final = msgspec.msgpack.Decoder(PublishedTables | None).decode
+_decode_changes: Final = msgspec.msgpack.Decoder(ShardChanges).decode
+
+
+class PublisherClient:
+    """As many connections as requests were made at once. Requests raise PublisherUnreachable and SubscriptionRefused."""
+
+    def __init__(self, address: PublisherAddress, loop: LoopThread) -> None:
+        self._address = address
+        self._loop = loop
+        # These belong to the loop's thread.
+        self._idle: list[Any] = []
+        self._first_host = 0
+        self._is_closed = False
+
+    async def tables(self, request: ListTables) -> PublishedTables | None:
+        return await self._ask(request, _decode_tables)
+
+    async def changes(self, request: ReadChanges) -> ShardChanges:
+        return await self._ask(request, _decode_changes)
+
+    def close(self) -> None:
+        def close() -> None:
+            self._is_closed = True
+            while self._idle:
+                self._idle.pop().terminate()
+
+        self._loop.call(close)
+
+    async def _ask(self, request: ListTables | ReadChanges, decode: Callable[[bytes], _T]) -> _T:
+        token, is_done = trio.lowlevel.current_trio_token(), trio.Event()
+        outcome: list[_T | Exception] = []
+
+        async def ask() -> None:
+            try:
+                outcome.append(decode(base64.b64decode(await self._read(msgspec.json.encode(request).decode()))))
+            except Exception as error:  # told below: whatever answers there may answer anything
+                outcome.append(error)
+            token.run_sync_soon(is_done.set)
+
+        cancel = self._loop.start(ask())
+        try:
+            await is_done.wait()
+        finally:
+            cancel()
+        (found,) = outcome
+        if isinstance(found, asyncpg.PostgresError) and not isinstance(found, asyncpg.PostgresConnectionError):
+            raise SubscriptionRefused(f"{self._address} answers: {found}") from found
+        if isinstance(found, Exception):
+            raise PublisherUnreachable(
+                f"{self._address} cannot be reached: {str(found) or type(found).__name__}. The port has to be the "
+                "publisher's psql.port"
+            ) from found
+        return found
+
+    async def _read(self, request: str) -> str:
+        connection = self._idle.pop() if self._idle else await self._connect()
+        is_usable = False
+        try:
+            # Not asyncpg's own timeout: that waits for the server to confirm the cancellation.
+            async with asyncio.timeout(limits.PUBLISHER_REQUEST_S):
+                answer: str = await connection.fetchval("READ PUBLICATION $1", request)
+            is_usable = not self._is_closed
+            return answer
+        finally:
+            if is_usable:
+                self._idle.append(connection)
+            else:
+                connection.terminate()
+                self._first_host += 1  # It may be a node that is cut off from the others.
+
+    async def _connect(self) -> Any:
+        address, first = self._address, self._first_host
+        for attempt in range(len(address.hosts)):
+            host, port = address.hosts[(first + attempt) % len(address.hosts)]
+            try:
+                return await asyncpg.connect(
+                    host=host,
+                    port=port,
+                    user=address.user,
+                    password=address.password,
+                    database="doc",
+                    ssl=address.sslmode,
+                    timeout=limits.PUBLISHER_CONNECT_S,
+                )
+            except (OSError, asyncpg.PostgresError):
+                if attempt + 1 == len(address.hosts):
+                    raise
+        raise AssertionError("the last attempt returns or raises")

@@ -1,0 +1,130 @@
+"""The subscriber's side of logical replication: CREATE SUBSCRIPTION, and on the master the watch over the publishers' tables."""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import math
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.errors import CrateError, SubscriptionUnknown
+from cratepy.execution.access.primary_routing import newer_than
+from cratepy.execution.mirroring.change_requests import ReadChanges, ShardChanges
+from cratepy.execution.mirroring.publisher import ListTables
+from cratepy.execution.results import Result
+from cratepy.model.commands import CreateSubscription, SyncSubscription
+from cratepy.model.plan import SubscribePlan
+from cratepy.model.publications import PublisherAddress, Subscription, publisher_address
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.execution.engine.loop import LoopThread
+    from cratepy.execution.mirroring.publisher_client import PublisherClient
+
+logger = logging.getLogger(__name__)
+
+
+class Subscriber:
+    """See the module."""
+
+    def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
+        self._cluster = cluster
+        self._clock = clock
+        self._loop: LoopThread | None = None
+        #: By the id of their subscription.
+        self._clients: dict[str, PublisherClient] = {}
+
+    async def subscribe(self, plan: SubscribePlan, connection: str, user: str) -> Result:
+        """Returns when the tables are there; their rows follow. Raises CrateError."""
+        subscription = Subscription(
+            id=self._clock.new_id(),
+            name=plan.name,
+            owner=user,
+            address=publisher_address(connection),
+            publications=plan.publications,
+            is_enabled=plan.is_enabled,
+        )
+        published = None
+        if plan.is_enabled:
+            client = await self._new_client(subscription.address)
+            try:
+                published = await client.tables(ListTables(publications=plan.publications))
+            finally:
+                client.close()
+        await self._cluster.submit(CreateSubscription(subscription=subscription, published=published))
+        if published is not None and published.withheld:
+            return Result(rowcount=1, warnings=("Some published tables are left out for lack of privileges on them",))
+        return Result(rowcount=1)
+
+    async def changes(self, name: str, request: ReadChanges) -> ShardChanges:
+        """A page from the publisher of this subscription. Raises CrateError."""
+        subscription = self._cluster.state.subscriptions.get(name)
+        if subscription is None:
+            raise SubscriptionUnknown(f"Subscription '{name}' unknown")
+        return await (await self._client(subscription)).changes(request)
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        watched: dict[str, trio.CancelScope] = {}
+        async with trio.open_nursery() as nursery:
+            while True:
+                state = self._cluster.state
+                enabled = {one.id: one for one in state.subscriptions.values() if one.is_enabled}
+                for gone in sorted(self._clients.keys() - enabled):
+                    self._clients.pop(gone).close()
+                for gone in sorted(watched.keys() - enabled):
+                    watched.pop(gone).cancel()
+                for new in sorted(enabled.keys() - watched):
+                    watched[new] = trio.CancelScope()
+                    nursery.start_soon(self._watch, enabled[new], watched[new])
+                await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+
+    async def _watch(self, subscription: Subscription, scope: trio.CancelScope) -> None:
+        version = -1
+        with scope:
+            while True:
+                try:
+                    version = await self._sync(subscription, version) if self._cluster.is_master else -1
+                except CrateError as error:
+                    version = -1
+                    await self._note_problem(subscription, error.message)
+                await trio.sleep(limits.PUBLISHER_WATCH_S)
+
+    async def _sync(self, subscription: Subscription, version: int) -> int:
+        """The version of the publisher's list that is followed completely now; -1 if something has to be tried again."""
+        client = await self._client(subscription)
+        published = await client.tables(ListTables(publications=subscription.publications, known_version=version))
+        if published is None:
+            return version
+        await self._cluster.submit(SyncSubscription(name=subscription.name, id=subscription.id, published=published))
+        return -1 if self._problem(subscription) else published.version
+
+    def _problem(self, subscription: Subscription) -> str:
+        return self._cluster.state.subscriptions.get(subscription.name, subscription).problem
+
+    async def _note_problem(self, subscription: Subscription, problem: str) -> None:
+        if problem != self._problem(subscription):
+            logger.warning("subscription [%s]: %s", subscription.name, problem)
+            try:
+                await self._cluster.submit(
+                    SyncSubscription(name=subscription.name, id=subscription.id, problem=problem)
+                )
+            except CrateError as error:
+                logger.info("the problem of subscription [%s] is noted later: %s", subscription.name, error.message)
+
+    async def _client(self, subscription: Subscription) -> PublisherClient:
+        known = self._clients.get(subscription.id)
+        return known or self._clients.setdefault(subscription.id, await self._new_client(subscription.address))
+
+    async def _new_client(self, address: PublisherAddress) -> PublisherClient:
+        # Most nodes never need asyncpg, and loading it takes longer than the event loop has.
+        await trio.to_thread.run_sync(importlib.import_module, "cratepy.execution.mirroring.publisher_client")
+        from cratepy.execution.engine.loop import LoopThread
+        from cratepy.execution.mirroring.publisher_client import PublisherClient
+
+        self._loop = self._loop or LoopThread("subscriber-loop")
+        return PublisherClient(address, self._loop)

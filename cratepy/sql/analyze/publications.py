@@ -1,0 +1,109 @@
+"""Statements of logical replication. A publication or subscription is changed by its owner or the superuser only."""
+
+from __future__ import annotations
+
+from typing import assert_never
+
+from cratepy.errors import (
+    MissingPrivilege,
+    OperationOnInaccessibleRelation,
+    PublicationUnknown,
+    SQLParseError,
+    SubscriptionAlreadyExists,
+    SubscriptionUnknown,
+)
+from cratepy.model.commands import (
+    AlterPublication,
+    Command,
+    CreatePublication,
+    DropPublication,
+    DropSubscription,
+    EnableSubscription,
+)
+from cratepy.model.expressions import Expression
+from cratepy.model.plan import CommandPlan, ReadPublicationPlan, SubscribePlan
+from cratepy.model.publications import OWNER_PERMISSIONS, Publication
+from cratepy.model.relations import OutputColumn
+from cratepy.model.schema import TableDefinition
+from cratepy.model.types import TEXT
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.scope import Scope
+from cratepy.sql.analyze.settings import boolean_value, constant
+from cratepy.sql.analyze.statements import AnalyzedDirect
+from cratepy.sql.analyze.typing import cast_to
+from cratepy.sql.parse import statement_tree, tree
+
+
+def replication_statement(context: Context, node: statement_tree.ReplicationStatement) -> AnalyzedDirect:
+    """Raises CrateError."""
+    match node:
+        case statement_tree.PublicationNode():
+            if node.action == "create":
+                oids = None if node.tables is None else _oids(context, node.tables, "CREATE PUBLICATION")
+                publication = Publication(name=node.name, owner=context.session.user, tables=oids)
+                return _command(CreatePublication(publication), "CREATE")
+            _check_owner(context, "publication", node.name)
+            oids = _oids(context, node.tables or (), "ALTER PUBLICATION")
+            return _command(AlterPublication(name=node.name, action=node.action, tables=oids), "ALTER")
+        case statement_tree.CreateSubscriptionNode():
+            context.is_cacheable = False  # It has a password.
+            return AnalyzedDirect(plan=_subscribe(context, node), columns=None, tag="CREATE")
+        case statement_tree.AlterSubscriptionNode():
+            _check_owner(context, "subscription", node.name)
+            return _command(EnableSubscription(name=node.name, is_enabled=node.is_enabled), "ALTER")
+        case statement_tree.DropReplicationNode():
+            _check_owner(context, node.kind, node.name, if_exists=node.if_exists)
+            return _command((DropPublication if node.kind == "publication" else DropSubscription)(node.name), "DROP")
+        case statement_tree.ReadPublicationNode():
+            plan = ReadPublicationPlan(request=_text(context, node.request))
+            return AnalyzedDirect(plan=plan, columns=(OutputColumn(0, "answer", TEXT),), tag="READ")
+        case _:
+            assert_never(node)
+
+
+def _command(command: Command, tag: str) -> AnalyzedDirect:
+    return AnalyzedDirect(plan=CommandPlan(command=command), columns=None, tag=tag)
+
+
+def _check_owner(context: Context, kind: str, name: str, *, if_exists: bool = False) -> None:
+    state, access = context.catalog.state, context.catalog.access
+    found = state.publications.get(name) if kind == "publication" else state.subscriptions.get(name)
+    if found is None and not if_exists:
+        raise (PublicationUnknown if kind == "publication" else SubscriptionUnknown)(f"{kind.title()} '{name}' unknown")
+    if found is not None and not access.is_superuser and found.owner != access.user:
+        raise MissingPrivilege(f"A {kind} can only be changed by the owner or a superuser")
+
+
+def _oids(context: Context, names: tuple[tuple[str, ...], ...], operation: str) -> tuple[int, ...]:
+    oids = set()
+    for name in names:
+        table = context.catalog.relation(name)
+        if not isinstance(table, TableDefinition):
+            raise OperationOnInaccessibleRelation(
+                f'The relation "{table.name}" doesn\'t support or allow {operation} operations'
+            )
+        for permission in OWNER_PERMISSIONS:
+            context.catalog.access.require(permission, table.name.schema, table.name.name)
+        oids.add(table.oid)
+    return tuple(sorted(oids))
+
+
+def _subscribe(context: Context, node: statement_tree.CreateSubscriptionNode) -> SubscribePlan:
+    if node.name in context.catalog.state.subscriptions:
+        raise SubscriptionAlreadyExists(f"Subscription '{node.name}' already exists")
+    is_enabled = True
+    for name, value in node.options:
+        if name != "enabled":
+            raise SQLParseError(f"Setting '{name}' is not supported")
+        is_enabled = boolean_value(constant(context, value))
+    return SubscribePlan(
+        name=node.name,
+        connection=_text(context, node.connection),
+        publications=node.publications,
+        is_enabled=is_enabled,
+    )
+
+
+def _text(context: Context, node: tree.Node) -> Expression:
+    return cast_to(context, ExpressionAnalyzer(context, Scope(), place="a replication statement").analyze(node), TEXT)

@@ -1,0 +1,65 @@
+"""The grammar of logical replication. The cursor stands at PUBLICATION or SUBSCRIPTION, behind the statement's first word."""
+
+from __future__ import annotations
+
+from cratepy.sql.parse import statement_tree
+from cratepy.sql.parse.columns import parse_settings
+from cratepy.sql.parse.expressions import parse_value
+from cratepy.sql.parse.queries import parse_qualified_name
+from cratepy.sql.parse.statement_tree import Statement
+from cratepy.sql.parse.tokens import Cursor
+
+
+def parse_create_replication(cursor: Cursor) -> Statement:
+    """``PUBLICATION name [FOR ALL TABLES | FOR TABLE …]``, ``SUBSCRIPTION name CONNECTION text PUBLICATION name, … [WITH (…)]``"""
+    kind, name = cursor.advance(), cursor.name()
+    if kind == "publication":
+        if cursor.take_words("for", "all", "tables"):
+            return statement_tree.PublicationNode(name=name, action="create", tables=None)
+        tables = _tables(cursor) if cursor.take("for") else ()
+        return statement_tree.PublicationNode(name=name, action="create", tables=tables)
+    cursor.expect("connection")
+    connection = parse_value(cursor)
+    cursor.expect("publication")
+    publications = [cursor.name()]
+    while cursor.take(","):
+        publications.append(cursor.name())
+    return statement_tree.CreateSubscriptionNode(
+        name=name,
+        connection=connection,
+        publications=tuple(publications),
+        options=parse_settings(cursor) if cursor.take("with") else (),
+    )
+
+
+def parse_alter_replication(cursor: Cursor) -> Statement:
+    """``PUBLICATION name ADD | SET | DROP TABLE …``, ``SUBSCRIPTION name ENABLE | DISABLE``"""
+    kind, name = cursor.advance(), cursor.name()
+    if kind == "subscription":
+        if cursor.key not in ("enable", "disable"):
+            raise cursor.error("expecting {'ENABLE', 'DISABLE'}")
+        return statement_tree.AlterSubscriptionNode(name=name, is_enabled=cursor.advance() == "enable")
+    for action in ("add", "drop", "set"):
+        if cursor.take(action):
+            return statement_tree.PublicationNode(name=name, action=action, tables=_tables(cursor))
+    raise cursor.error("expecting {'ADD', 'DROP', 'SET'}")
+
+
+def parse_drop_replication(cursor: Cursor) -> Statement:
+    kind, if_exists = cursor.advance(), cursor.take_words("if", "exists")
+    return statement_tree.DropReplicationNode(kind=kind, name=cursor.name(), if_exists=if_exists)
+
+
+def parse_read_publication(cursor: Cursor) -> Statement:
+    """``READ PUBLICATION request``; the cursor stands at READ."""
+    cursor.expect("read")
+    cursor.expect("publication")
+    return statement_tree.ReadPublicationNode(parse_value(cursor))
+
+
+def _tables(cursor: Cursor) -> tuple[tuple[str, ...], ...]:
+    cursor.expect("table")
+    names = [parse_qualified_name(cursor)]
+    while cursor.take(","):
+        names.append(parse_qualified_name(cursor))
+    return tuple(names)

@@ -1,0 +1,199 @@
+"""Logical replication between real clusters."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from demo.processes import Cluster, SqlError, polls
+from tests.processes.guides import sql_blocks
+from tests.processes.test_copies import wait_until_green
+
+STATES = "SELECT srrelid::text, srsubstate FROM pg_subscription_rel ORDER BY 1"
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("publisher"), 1) as one, Cluster(tmp_path_factory.mktemp("sub"), 1) as other:
+        yield one.nodes[0], other.nodes[0]
+
+
+@pytest.fixture
+def nodes(pair):
+    yield pair
+    for node in pair:
+        for kind, listing in (
+            ("SUBSCRIPTION", "SELECT subname FROM pg_subscription"),
+            ("PUBLICATION", "SELECT pubname FROM pg_publication"),
+            ("TABLE", "SELECT table_name FROM information_schema.tables WHERE table_schema = 'doc'"),
+        ):
+            for (name,) in node.sql(listing)["rows"]:
+                node.sql(f"DROP {kind} {name}")
+
+
+def subscribe(subscriber, *publishers, login="user=crate", publication="p"):
+    hosts = ",".join(f"127.0.0.1:{node.psql_port}" for node in publishers)
+    return subscriber.sql(f"CREATE SUBSCRIPTION s CONNECTION 'crate://{hosts}?{login}' PUBLICATION {publication}")
+
+
+def wait_for(node, query, expected):
+    for _ in polls(90, interval_s=0.1):
+        try:
+            found = node.sql(query)["rows"]
+        except SqlError as error:
+            found = error
+        if found == expected:
+            return
+    assert found == expected, node.sql("SELECT * FROM pg_subscription_rel")["rows"]
+
+
+def wait_same(publisher, subscriber, table):
+    publisher.sql(f"REFRESH TABLE {table}")
+    query = f"SELECT _id, _version, * FROM {table} ORDER BY _id"
+    wait_for(subscriber, query, publisher.sql(query)["rows"])
+
+
+def test_the_guide_does_what_it_says(nodes):
+    publisher, subscriber = nodes
+    publishing, subscribing, taking_over = sql_blocks("operations/logical-replication.md")
+    for statement in (*publishing, "INSERT INTO orders VALUES (7, 1.5)"):
+        publisher.sql(statement)
+    for statement in subscribing:
+        subscriber.sql(statement.replace("10.0.0.1:5432", f"127.0.0.1:{publisher.psql_port}"))
+    wait_for(subscriber, STATES, [["orders", "r"]])
+    for statement in ("DELETE FROM orders", "DROP TABLE orders", "ALTER TABLE orders ADD x INT", "TRUNCATE orders"):
+        with pytest.raises(SqlError, match="included in a logical replication subscription"):
+            subscriber.sql(statement)
+    with pytest.raises(SqlError, match="included in a logical replication publication"):
+        publisher.sql("ALTER TABLE orders RENAME TO other")
+    shown = [subscriber.sql(f"SELECT * FROM {table}") for table in ("pg_subscription", "sys.jobs_log")]
+    assert "long%20secret" not in f"{shown} {subscriber.log.read_text()}"
+    assert "long secret" not in f"{shown} {subscriber.log.read_text()}"
+    for statement in taking_over:
+        subscriber.sql(statement)
+    wait_for(subscriber, "SELECT id FROM orders ORDER BY id", [[1], [7]])
+
+
+def test_rows_columns_partitions_and_tables_are_followed(nodes):
+    publisher, subscriber = nodes
+    publisher.sql("CREATE TABLE t (id INT PRIMARY KEY, o OBJECT, s TEXT) WITH (column_policy = 'dynamic')")
+    publisher.sql("INSERT INTO t (id, s) VALUES (?, ?)", bulk_args=[[n, os.urandom(99).hex()] for n in range(500)])
+    publisher.sql("CREATE PUBLICATION p FOR ALL TABLES")
+    subscribe(subscriber, publisher)
+    wait_same(publisher, subscriber, "t")
+    for statement in (
+        "UPDATE t SET o = {a = 1} WHERE id < 100",
+        "DELETE FROM t WHERE id % 7 = 0",
+        "INSERT INTO t (id, new) VALUES (7, 1)",
+        "INSERT INTO t (id, new) VALUES (14, 1.5)",
+        "ALTER TABLE t RENAME s TO z",
+        "CREATE TABLE parted (day INT, x TEXT) CLUSTERED INTO 2 SHARDS PARTITIONED BY (day)",
+        "INSERT INTO parted VALUES (1, 'a'), (2, 'b'), (NULL, 'c')",
+    ):
+        publisher.sql(statement)
+    wait_same(publisher, subscriber, "t")
+    wait_same(publisher, subscriber, "parted")
+    assert subscriber.sql("SELECT count(z) FROM t WHERE o['a'] = 1")["rows"] == [[85]]
+    # The deletes are lost with the old shards, so the subscriber has to find them by copying everything.
+    subscriber.sql("ALTER SUBSCRIPTION s DISABLE")
+    for statement in (
+        "DELETE FROM t WHERE id % 3 = 0",
+        "ALTER TABLE t SET (number_of_shards = 3)",
+        "ALTER TABLE parted PARTITION (day = 2) SET (number_of_shards = 1)",
+        "DELETE FROM parted WHERE day = 1",
+        "INSERT INTO parted VALUES (1, 'again'), (2, 'more')",
+    ):
+        publisher.sql(statement)
+    assert subscriber.sql("SELECT id FROM t WHERE id = 3")["rows"] == [[3]]
+    subscriber.sql("ALTER SUBSCRIPTION s ENABLE")
+    wait_same(publisher, subscriber, "t")
+    wait_same(publisher, subscriber, "parted")
+    publisher.sql("DROP TABLE t")
+    wait_for(subscriber, STATES, [["parted", "r"]])
+    assert subscriber.sql("DELETE FROM t WHERE id = 1")["rowcount"] == 1
+
+
+def test_a_subscriber_gets_what_its_user_may_read(nodes):
+    publisher, subscriber = nodes
+    for statement in (
+        "CREATE TABLE shown (id INT) CLUSTERED INTO 1 SHARDS",
+        "CREATE TABLE kept (id INT) CLUSTERED INTO 1 SHARDS",
+        "CREATE USER reader WITH (password = 'pw')",
+        "GRANT DQL ON TABLE shown TO reader",
+        "CREATE PUBLICATION p FOR TABLE shown, kept",
+    ):
+        publisher.sql(statement)
+    subscribe(subscriber, publisher, login="user=reader&password=pw")
+    wait_for(subscriber, STATES, [["shown", "r"]])
+    publisher.sql("REVOKE DQL ON TABLE shown FROM reader")
+    wait_for(subscriber, STATES, [["shown", "e"]])
+    publisher.sql("INSERT INTO shown VALUES (1)")
+    publisher.sql("GRANT DQL TO reader")
+    wait_for(subscriber, STATES, [["kept", "r"], ["shown", "r"]])
+    wait_same(publisher, subscriber, "shown")
+
+
+def test_a_subscription_that_cannot_work_is_refused_and_leaves_nothing(nodes):
+    publisher, subscriber = nodes
+    for statement in ("CREATE TABLE a (x INT)", "CREATE TABLE b (x INT)", "CREATE PUBLICATION p FOR ALL TABLES"):
+        publisher.sql(statement)
+    subscriber.sql("CREATE TABLE b (x INT)")
+    there = f"crate://127.0.0.1:{publisher.psql_port}"
+    for connection, publication, words in (
+        (f"{there}?user=crate", "p", "relation 'doc.b' already exists"),
+        (f"{there}?user=crate", "q", "Publication 'q' unknown"),
+        (f"{there}?user=nobody&password=hush", "p", "authentication failed"),
+        (f"{there}?user=crate&sslmode=require", "p", "SSL"),
+        (f"{there}?user=crate&password=a&hush", "p", "another parameter"),
+        (there, "p", "'user' must be provided"),
+        ("crate://a:hush@127.0.0.1?user=a", "p", "host or host:port"),
+        ("host=x password=hush", "p", "must start with"),
+        (f"crate://127.0.0.1:{publisher.transport_port}?user=crate", "p", "psql.port"),
+        (f"crate://127.0.0.1:{subscriber.psql_port}?user=crate", "p", "this cluster itself"),
+    ):
+        with pytest.raises(SqlError, match=words):
+            subscriber.sql(f"CREATE SUBSCRIPTION s CONNECTION '{connection}' PUBLICATION {publication}")
+    assert "hush" not in str(subscriber.sql("SELECT stmt, error FROM sys.jobs_log"))
+    assert subscriber.sql("SELECT * FROM pg_subscription")["rows"] == []
+    assert subscriber.sql("SHOW TABLES")["rows"] == [["b"]]
+    with pytest.raises(SqlError, match="is for subscribers"):
+        publisher.sql("READ PUBLICATION 'x'")
+
+
+def test_copying_goes_on_where_it_was_when_nodes_of_either_cluster_die(nodes, tmp_path):
+    """The cluster of three subscribes and publishes again."""
+    origin, last = nodes
+    origin.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 3 SHARDS")
+    origin.sql("CREATE PUBLICATION p FOR TABLE t")
+
+    def write(number):
+        origin.sql("INSERT INTO t SELECT x, 0 FROM generate_series(?::int, ?::int) g(x)", [number, number + 99])
+        origin.sql("REFRESH TABLE t")
+        origin.sql("UPDATE t SET n = n + 1 WHERE id % 2 = 0")
+        origin.sql("DELETE FROM t WHERE id % 9 = ?", [number // 100])
+
+    with Cluster(tmp_path) as middle:
+        write(0)
+        victim = middle.master()
+        survivors = [node for node in middle.nodes if node is not victim]
+        victim.sql("CREATE PUBLICATION p FOR ALL TABLES")
+        subscribe(victim, origin)
+        subscribe(last, victim, *survivors)
+        wait_until_green(victim)
+        wait_for(last, STATES, [["t", "r"]])
+        before = last.log.read_text().count("copies all rows again")
+        write(100)
+        victim.kill()
+        write(200)
+        wait_same(origin, last, "t")
+        last.kill()
+        write(300)
+        origin.kill()
+        for node in (last, origin):
+            node.start()
+        assert any(last.is_ready() and origin.is_ready() for _ in polls(120))
+        wait_until_green(origin)
+        write(400)
+        wait_same(origin, last, "t")
+        assert last.log.read_text().count("copies all rows again") == before
