@@ -639,3 +639,7 @@ FORMER_IDENTITIES_KEPT: Final = 32
 PUBLISHER_WATCH_S: Final = 1.0
 PUBLISHER_CONNECT_S: Final = 10.0
 PUBLISHER_REQUEST_S: Final = 60.0
+
+#: Setting ``cluster.retention.interval``, and how often a node looks whether that time has passed.
+RETENTION_INTERVAL_MS: Final = 60_000
+RETENTION_WATCH_S: Final = 1.0

@@ -37,6 +37,7 @@ from cratepy.model.commands import (
 )
 from cratepy.model.names import RelationName
 from cratepy.model.partitions import partitions_of, tables_with_shards
+from cratepy.model.retention import retention_policy
 from cratepy.model.routing import routing_shards_of
 from cratepy.model.schema import (
     ColumnDefinition,
@@ -62,6 +63,7 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
         if command.if_not_exists:
             return state
         raise RelationAlreadyExists(f"Relation '{definition.name}' already exists.")
+    retention_policy(definition)
     if not definition.partitioned_by:
         check_shards(state, definition.shards)
     columns, next_oid = _with_oids(definition.columns, max(definition.next_column_oid, 1))
@@ -205,11 +207,13 @@ def _with_definition(state: ClusterState, definition: TableDefinition) -> Cluste
 
 
 def with_definitions(state: ClusterState, definitions: Iterable[TableDefinition]) -> ClusterState:
-    """The state with these instead of the definitions of the same uuids."""
+    """The state with these instead of the definitions of the same uuids. Raises SQLParseError if a retention does not fit."""
     changed = {
         new.uuid: replace(state.tables[new.uuid], definition=replace(new, version=new.version + 1))
         for new in definitions
     }
+    for table in changed.values():
+        retention_policy(table.definition)
     return replace(state, tables={**state.tables, **changed})
 
 

@@ -52,7 +52,7 @@ class Rerouting:
         self, compiled: CompiledStatement, context: StatementContext, stale: StaleRouting
     ) -> CompiledStatement:
         """The statement for a cluster state newer than the one it was compiled with. Raises CrateError if none comes."""
-        if self.recompile is None:
+        if self.recompile is None or not compiled.may_recompile:
             raise unroutable_error(stale)
         if isinstance(stale, Unroutable) and stale.nodes:
             try:

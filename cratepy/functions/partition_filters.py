@@ -22,8 +22,8 @@ from cratepy.functions.evaluate import value_of as evaluated
 from cratepy.model.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, SubqueryValue
 from cratepy.model.partitions import partitions_of, value_of_text
 from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Scan
-from cratepy.model.schema import TableDefinition
+from cratepy.model.relations import PartitionColumn, Scan
+from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.table_blocks import check_blocks
 from cratepy.model.types import BOOLEAN
@@ -57,7 +57,7 @@ def remaining_partitions(
     state: ClusterState, table: TableDefinition, scan: Scan, context: StatementContext | None = None
 ) -> list[str]:
     """The uuids of the partitions that the scan has to read, closed ones aside. Raises OperationOnInaccessibleRelation."""
-    entries = _entries(state, scan)
+    entries = _entries(state, scan.table_uuid, scan.partition_columns)
     choice = None if scan.filter is None else _Reader(scan, context).choice(scan.filter)
     found = []
     for entry in entries if choice is None else choice(entries):
@@ -80,11 +80,32 @@ def names_partitions_only(scan: Scan) -> bool:
 def whole_partitions(state: ClusterState, scan: Scan, context: StatementContext) -> list[str]:
     """The partitions of which the filter means every row, if it :func:`names_partitions_only`. Raises its errors."""
     by_id, found = _places(scan), []
-    for entry in _entries(state, scan):
+    for entry in _entries(state, scan.table_uuid, scan.partition_columns):
         row = {column_id: entry[place] for column_id, place in by_id.items()}
         if scan.filter is None or evaluated(scan.filter, row, context) is True:
             found.append(entry[-1])
     return found
+
+
+def partitions_before(
+    state: ClusterState, table_uuid: str, columns: Sequence[PartitionColumn], time: ColumnDefinition, bound_ms: int
+) -> list[str] | None:
+    """The partitions in which every row's time is before the bound; None if their values do not tell the time."""
+    bounds = {}
+    for place, column in enumerate(columns):
+        generated = column.generated
+        if column.source == f"c{time.oid}":
+            bounds[place] = bound_ms
+        elif generated is not None and _is_monotone(generated):
+            if {part.id for part in subexpressions(generated) if isinstance(part, Column)} == {time.oid}:
+                bounds[place] = evaluated(generated, {time.oid: bound_ms}, _NO_STATEMENT)
+    if not bounds:
+        return None
+    return [
+        entry[-1]
+        for entry in _entries(state, table_uuid, columns)
+        if any(None not in (entry[place], bound) and entry[place] < bound for place, bound in bounds.items())
+    ]
 
 
 def _places(scan: Scan) -> dict[int, int]:
@@ -93,11 +114,11 @@ def _places(scan: Scan) -> dict[int, int]:
     return {column.id: places[column.source] for column in scan.columns if column.source in places}
 
 
-def _entries(state: ClusterState, scan: Scan) -> Sequence[Entry]:
-    partitions = partitions_of(state, scan.table_uuid)
+def _entries(state: ClusterState, table_uuid: str, columns: Sequence[PartitionColumn]) -> Sequence[Entry]:
+    partitions = partitions_of(state, table_uuid)
     if partitions.by_values and not partitions.entries:
         # Made by the first who asks; the types of the columns never change.
-        kinds = [column.type for column in scan.partition_columns]
+        kinds = [column.type for column in columns]
         partitions.entries[:] = [
             (*(value_of_text(text, kind) for text, kind in zip(texts, kinds, strict=True)), uuid)
             for texts, uuid in partitions.by_values.items()
@@ -309,9 +330,7 @@ def _is_monotone(generated: Expression) -> bool:
         case Call(function=function, arguments=arguments) if function in _MONOTONE:
             changing = arguments[_MONOTONE[function]]
             others = [argument for argument in arguments if argument is not changing]
-            return all(isinstance(other, Literal) and other.value is not None for other in others) and _is_monotone(
-                changing
-            )
+            return all(not has_columns(other) and is_foldable(other) for other in others) and _is_monotone(changing)
         case _:
             return False
 

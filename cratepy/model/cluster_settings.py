@@ -42,6 +42,7 @@ time indices.recovery.recovery_activity_timeout 1800000ms
 time indices.recovery.retry_delay_network 5s
 time indices.recovery.retry_delay_state_sync 500ms
 time indices.replication.retry_timeout 60s
+time cluster.retention.interval 1m
 time replication.logical.reads_poll_duration 50ms
 time statement_timeout 0ms
 time stats.jobs_log_expiration 0s

@@ -485,6 +485,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     state_version: int = 0
     #: A function in it needs :attr:`StatementContext.catalog`.
     reads_catalog: bool = False
+    #: Whether ``text`` is compiled again when the routing is stale; else the statement fails.
+    may_recompile: bool = True
 
 
 class StatementContext(msgspec.Struct, frozen=True, kw_only=True):

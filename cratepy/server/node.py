@@ -47,6 +47,7 @@ from cratepy.server.first_user import first_user, make_first_user
 from cratepy.server.host_based import Rule, read_rules, warning
 from cratepy.server.http import HttpServer
 from cratepy.server.postgres import PostgresServer
+from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.statement_services import StatementServices
 
 log = logging.getLogger("cratepy.node")
@@ -285,6 +286,7 @@ class _Node:
         await nursery.start(self._execution.run)
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._load_what_data_needs)
+        nursery.start_soon(RetentionSchedule(self._cluster, services).run)
         await nursery.start(self._cluster.run)
         self._statements.warm_up()  # while the others are looked for
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))

@@ -66,8 +66,17 @@ class Layout:
         self.columns: tuple[tuple[str, str], ...] = tuple((c.name, f"c{c.oid}") for c in definition.columns)
 
     @property
+    def is_compacted(self) -> bool:
+        """Whether it is read-only, and is to be in as few and as small segments as it can then."""
+        settings = self.definition.settings
+        is_read_only = settings.get("blocks.write") is True or settings.get("blocks.read_only") is True
+        return is_read_only and settings.get("merge.compact_read_only") is True
+
+    @property
     def codec(self) -> str:
         """``default`` or ``best_compression``: how segments written from now on are stored."""
+        if self.is_compacted:
+            return BEST_COMPRESSION
         value = self.definition.settings.get("codec", DEFAULT_CODEC)
         assert isinstance(value, str)
         return value

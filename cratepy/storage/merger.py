@@ -22,12 +22,14 @@ from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage import maintenance
+from cratepy.storage.blocks import BEST_COMPRESSION, Layout
 from cratepy.storage.core import PUT_OFF, ShardCore
 from cratepy.storage.lookup import ShardState
 from cratepy.storage.merging import (
     LiveSegment,
     MergePlan,
     SegmentSize,
+    choose_compaction,
     choose_expunge,
     choose_merge,
     choose_optimize,
@@ -63,6 +65,7 @@ class ShardMerger:
         self._core = core
         #: The segments that were looked at last and need no merge.
         self._settled: tuple[LiveSegment, ...] | None = None
+        self._settled_under: Layout | None = None
 
     @property
     def is_wanted(self) -> bool:
@@ -70,7 +73,7 @@ class ShardMerger:
         core = self._core
         if core.failure is not None or core.is_closing or core.is_put_off:
             return False
-        return core.state.segments is not self._settled
+        return core.state.segments is not self._settled or core.layout is not self._settled_under
 
     @property
     def merges_max(self) -> int:
@@ -93,17 +96,24 @@ class ShardMerger:
                 return False
             segments = core.state.segments
             sizes = self._sizes(segments)
-            bound = self._bytes_max
-            choice = choose_merge(sizes, bytes_min=bytes_min, bytes_max=min(bytes_max, bound))
+            layout = core.layout
+            choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
             if choice is None:
-                if not core.merging and choose_merge(sizes, bytes_max=bound) is None:
-                    self._settled = segments
+                if not core.merging and self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX) is None:
+                    self._settled, self._settled_under = segments, layout
                 return False
             if self._missing_bytes([choice], sizes):
                 return False
             task = self._reserve(segments[slice(*choice)])
         self._run(task, pause)
         return True
+
+    def _choose(self, sizes: Sequence[SegmentSize], *, bytes_min: int, bytes_max: int) -> tuple[int, int] | None:
+        if not self._core.layout.is_compacted:
+            return choose_merge(sizes, bytes_min=bytes_min, bytes_max=min(bytes_max, self._bytes_max))
+        choice = choose_compaction(sizes, bytes_max=self._bytes_max)
+        written = 0 if choice is None else sum(size.live_bytes for size in sizes[slice(*choice)])
+        return choice if bytes_min <= min(written, limits.MERGE_BYTES_MAX) <= bytes_max else None
 
     def relieve(self) -> None:
         """After a refresh: where nobody merges in time, the number of segments stays bounded nevertheless."""
@@ -149,6 +159,7 @@ class ShardMerger:
                 deleted=live.deleted,
                 size_bytes=live.segment.size_bytes,
                 is_busy=live.segment.number in busy,
+                is_compressed=live.segment.codec == BEST_COMPRESSION,
             )
             for live in segments
         ]

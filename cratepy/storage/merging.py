@@ -58,6 +58,7 @@ class SegmentSize:
     deleted: int
     size_bytes: int
     is_busy: bool = False
+    is_compressed: bool = False
 
     @property
     def live_rows(self) -> int:
@@ -96,6 +97,17 @@ def choose_merge(
             if end - first >= limits.MERGE_SEGMENTS and is_worth and sum(sizes) >= bytes_min:
                 return first, end
             first = max(end, first + 1)
+    return None
+
+
+def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:
+    """The next range to rewrite so that a read-only shard is one compressed segment without dead rows, or few of ``bytes_max``."""
+    if any(segment.is_busy for segment in segments):
+        return None
+    for first, segment in enumerate(segments):
+        end = max(first + 1, _joinable(segments, [0] * len(segments), first, 0, bytes_max))
+        if end - first > 1 or segment.deleted or not segment.is_compressed:
+            return first, end
     return None
 
 

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import re
 import threading
+from itertools import chain
 from pathlib import Path
 
 from demo.processes import Cluster, SqlError
-
-GUIDE = Path(__file__).parents[2] / "docs" / "operations" / "data-over-time.md"
+from tests.processes.guides import sql_blocks
 
 
 def test_the_guide_does_what_it_says(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
-    blocks = re.findall(r"^```sql\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
+    node.sql("SET GLOBAL cluster.retention.interval = 0")  # All rows of the guide are too old.
     replies = []
     try:
-        for statement in [part.strip() for block in blocks for part in block.split(";\n") if part.strip()]:
+        for statement in chain.from_iterable(sql_blocks("operations/data-over-time.md")):
             replies.append((statement, node.sql(statement.replace("/data/archive", str(tmp_path)))))
             if not statement.startswith(("CREATE", "EXPLAIN")):
                 node.sql("REFRESH TABLE readings")
@@ -29,8 +28,11 @@ def test_the_guide_does_what_it_says(cluster: Cluster, tmp_path: Path) -> None:
         # The row of May is there twice now: it was copied back beside itself.
         rows = node.sql("SELECT sensor, value FROM readings ORDER BY value")["rows"]
         assert rows == [["a", 2.5], ["a", 2.5], ["b", 3.5]]
+        shards = "SELECT number_of_shards FROM information_schema.table_partitions WHERE table_name = 'readings'"
+        assert sorted(node.sql(shards)["rows"]) == [[2], [3]]
     finally:
         node.sql("DROP TABLE IF EXISTS readings")
+        node.sql("RESET GLOBAL cluster.retention.interval")
 
 
 def test_rows_are_written_while_partitions_are_dropped(cluster: Cluster) -> None:

@@ -7,10 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from demo.processes import Cluster, SqlError, polls
+from demo.processes import Cluster, SqlError
 from tests.chaos.clients import Clients
 from tests.chaos.history import History
 from tests.processes.test_copies import wait_until_green
+from tests.processes.waiting import wait_for
 
 COLUMNS = "id INT, g TEXT, p INT, n INT, o OBJECT AS (k INT), words TEXT INDEX USING FULLTEXT"
 ROWS = (
@@ -120,11 +121,9 @@ def test_a_split_and_a_shrink_go_on_when_the_master_is_killed(tmp_path):
                 clients.wait_for_calls(20)
                 victim.start()
                 cluster.wait_ready()
-                for _ in polls(90):
-                    found = node.sql("SELECT number_of_shards FROM information_schema.tables WHERE table_name = 't'")
-                    if found["rows"] == [[shards]]:
-                        break
-                assert found["rows"] == [[shards]], node.sql("SELECT * FROM sys.resizes")["rows"]
+                wait_for(
+                    node, "SELECT number_of_shards FROM information_schema.tables WHERE table_name = 't'", [[shards]]
+                )
                 wait_until_green(node)
         assert clients.unexpected == []
         assert clients.history.judged_at_the_end(node, ["t"]) == []

@@ -9,6 +9,7 @@ import pytest
 from demo.processes import Cluster, SqlError, polls
 from tests.processes.guides import sql_blocks
 from tests.processes.test_copies import wait_until_green
+from tests.processes.waiting import wait_for
 
 STATES = "SELECT srrelid::text, srsubstate FROM pg_subscription_rel ORDER BY 1"
 
@@ -35,17 +36,6 @@ def nodes(pair):
 def subscribe(subscriber, *publishers, login="user=crate", publication="p"):
     hosts = ",".join(f"127.0.0.1:{node.psql_port}" for node in publishers)
     return subscriber.sql(f"CREATE SUBSCRIPTION s CONNECTION 'crate://{hosts}?{login}' PUBLICATION {publication}")
-
-
-def wait_for(node, query, expected):
-    for _ in polls(90, interval_s=0.1):
-        try:
-            found = node.sql(query)["rows"]
-        except SqlError as error:
-            found = error
-        if found == expected:
-            return
-    assert found == expected, node.sql("SELECT * FROM pg_subscription_rel")["rows"]
 
 
 def wait_same(publisher, subscriber, table):

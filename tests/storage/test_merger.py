@@ -11,7 +11,7 @@ from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage import maintenance
 from cratepy.storage.shard import Shard
-from tests.storage.shards import delete, insert, open_shard, scanned
+from tests.storage.shards import delete, insert, open_shard, scanned, table
 
 
 def shard_of_segments(directory: Path, count: int, rows: int = 10) -> Shard:
@@ -182,3 +182,19 @@ def test_optimize_expunges_deletes(tmp_path: Path) -> None:
     shard.optimize(only_expunge_deletes=True)
     assert [(segment.rows, segment.deleted) for segment in shard.stats().segments] == [(10, 0), (8, 0), (10, 1)]
     assert numbers(shard) == [n for n in range(30) if n not in (11, 12, 20)]
+
+
+def test_a_read_only_shard_is_compacted_once_if_its_table_asks_for_it(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path, definition=table(settings={"merge.compact_read_only": True}))
+    for number in range(3):
+        shard.write(insert({f"k{number}": (number, f"{number}" * 9_000), "same": (number, "y")}, kind="index"))
+        shard.refresh()
+    before = scanned(shard)
+    assert not shard.merge()
+    shard.update_definition(table(settings={"merge.compact_read_only": True, "blocks.write": True}))
+    assert shard.wants_merge
+    assert shard.merge()
+    assert [(one.rows, one.deleted, one.is_compressed) for one in shard.stats().segments] == [(4, 0, True)]
+    assert scanned(shard) == before
+    assert not shard.merge()
+    assert not shard.wants_merge

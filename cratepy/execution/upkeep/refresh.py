@@ -79,8 +79,9 @@ class _Seen:
     synced_at: float
     written_at: float
     position: int
-    #: Nothing is left to do before the next write.
+    #: Nothing is left to do before the next write, or the next version of the definition.
     is_settled: bool = False
+    version: int = 0
 
 
 class Schedule:
@@ -99,9 +100,10 @@ class Schedule:
                 continue
             seen = known.get(id(shard)) or _Seen(now, now, now, shard.position)
             self._seen[id(shard)] = seen
-            if seen.is_settled and shard.position == seen.position:
+            if seen.is_settled and shard.position == seen.position and shard.definition.version == seen.version:
                 continue  # so a thousand shards that nobody writes to cost a millisecond a second
             wait_s = min(wait_s, self._look_at(shard, seen, now, due))
+            seen.version = shard.definition.version
             seen.is_settled = (
                 shard.buffered_bytes == 0
                 and shard.synced_position >= shard.position

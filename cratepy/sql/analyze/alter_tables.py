@@ -85,6 +85,8 @@ def _change_settings(
     settings = table_settings(context, node.settings) | dict.fromkeys(node.names)
     for name in settings:
         check_changeable(name, table)
+        if (partition or node.is_only) and name.startswith("retention."):
+            raise SQLParseError(f'"{name}" holds for a whole table; "blocks.read_only" keeps a single partition')
     command = AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)
     if "number_of_shards" not in settings:
         return command

@@ -48,6 +48,10 @@ TABLE_SETTINGS: Final[dict[str, str | tuple[str, ...]]] = {
     "max_shingle_diff": "integer",
     "merge.scheduler.max_thread_count": "integer",
     "merge.scheduler.max_merge_count": "integer",
+    "merge.compact_read_only": "boolean",
+    "retention.column": "text",
+    "retention.period": "text",
+    "retention.read_only_after": "text",
 }
 #: Smallest value of the integers that have one.
 _INTEGER_MIN: Final = {

@@ -1,0 +1,123 @@
+"""Removes old rows and makes old partitions read-only, on the master, as the tables' settings say (:mod:`cratepy.model.retention`).
+
+Where partitions tell the time, whole ones are dropped once their newest possible row is too old. Elsewhere a DELETE is run, which
+is in ``sys.jobs`` as any other. Nothing is remembered between two rounds, so another master simply goes on.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError
+from cratepy.execution.engine.constants import fold
+from cratepy.functions.partition_filters import partitions_before
+from cratepy.model.commands import AlterTableSettings, DropPartitions
+from cratepy.model.names import SUPERUSER
+from cratepy.model.partitions import typed_values
+from cratepy.model.plan import DeletePlan
+from cratepy.model.retention import RetentionPolicy, retention_policy
+from cratepy.model.schema import TableDefinition
+from cratepy.server.session import Session, SessionServices
+from cratepy.sql.compiler import compile_partition_columns
+
+logger = logging.getLogger(__name__)
+
+_WRITE_BLOCK: Final = "blocks.write"
+
+
+class RetentionSchedule:
+    """See the module."""
+
+    def __init__(self, cluster: ClusterService, services: SessionServices) -> None:
+        self._cluster = cluster
+        self._services = services
+        self._clock = services.clock
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        last = self._clock.monotonic()
+        while True:
+            await trio.sleep(limits.RETENTION_WATCH_S)
+            given = self._cluster.state.setting("cluster.retention.interval")
+            interval_s = float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
+            if self._cluster.is_master and 0 < interval_s <= self._clock.monotonic() - last:
+                for uuid in [
+                    uuid for uuid, table in self._cluster.state.tables.items() if table.definition.is_relation
+                ]:
+                    await self._apply(uuid)
+                last = self._clock.monotonic()
+
+    async def _apply(self, uuid: str) -> None:
+        entry = self._cluster.state.tables.get(uuid)
+        policy = None if entry is None else retention_policy(entry.definition)
+        if entry is None or policy is None or _is_held(entry.definition):
+            return
+        try:
+            if policy.period_ms is not None:
+                await self._remove(entry.definition, policy, self._clock.wall_ms() - policy.period_ms)
+            if policy.read_only_after_ms is not None:
+                await self._block(entry.definition, policy, self._clock.wall_ms() - policy.read_only_after_ms)
+        except CrateError as error:
+            logger.warning("retention of %s is tried again later: %s", entry.definition.name, error.message)
+
+    def _older(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> list[TableDefinition] | None:
+        state = self._cluster.state
+        columns = compile_partition_columns(table, state=state, fold=fold, new_id=self._clock.new_id)
+        uuids = partitions_before(state, table.uuid, columns, policy.column, bound_ms)
+        if uuids is None:
+            return None
+        return [partition for uuid in uuids if not _is_held(partition := state.tables[uuid].definition)]
+
+    async def _remove(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+        partitions = self._older(table, policy, bound_ms)
+        if partitions is None:
+            await self._delete_rows(table, policy, bound_ms)
+        elif partitions:
+            uuids = tuple(partition.uuid for partition in partitions)
+            await self._cluster.submit(DropPartitions(table_uuid=table.uuid, partitions=uuids))
+            for partition in partitions:
+                logger.info(
+                    "retention has dropped partition %s of %s", dict(typed_values(table, partition)), table.name
+                )
+
+    async def _delete_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+        schema, name, column = map(_quoted, (table.name.schema, table.name.name, policy.column.name))
+        session = Session(self._services, user=SUPERUSER, aborts_transactions=False, protocol="retention")
+        try:
+            compiled = await session.compile(f"DELETE /* retention */ FROM {schema}.{name} WHERE {column} < {bound_ms}")
+            if isinstance(compiled.plan, DeletePlan) and compiled.plan.table_uuid == table.uuid:
+                # Not to be compiled again by its text: after a swap the name is another table's.
+                result = await session.execute(msgspec.structs.replace(compiled, may_recompile=False))
+                if result.rowcount:
+                    logger.info("retention has deleted %d rows of %s", result.rowcount, table.name)
+        finally:
+            await session.aclose()
+
+    async def _block(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+        partitions = self._older(table, policy, bound_ms)
+        if partitions is None:
+            logger.warning(
+                "no partition of %s becomes read-only: none tells the time of %s", table.name, policy.column.name
+            )
+        for partition in partitions or ():
+            if _WRITE_BLOCK not in partition.settings:
+                await self._cluster.submit(
+                    AlterTableSettings(name=table.name, settings={_WRITE_BLOCK: True}, partition=partition.uuid)
+                )
+                logger.info("partition %s of %s is read-only now", dict(typed_values(table, partition)), table.name)
+
+
+def _is_held(definition: TableDefinition) -> bool:
+    """Whether retention leaves a table or partition alone."""
+    is_read_only = definition.settings.get("blocks.read_only") is True
+    return is_read_only or definition.is_closed or definition.restored_from is not None
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
