@@ -230,6 +230,10 @@ FILE_THREADS_MAX: Final = 4
 SHARD_OPENERS_MAX: Final = 8
 #: Batches that a query makes ahead of a client that reads slowly.
 RESULT_BATCHES_AHEAD: Final = 2
+#: An answer from several nodes is held back until it is complete, or older or larger than this, so that the loss of a node goes unnoticed.
+RESULT_HELD_S: Final = 1.0
+RESULT_HELD_ROWS: Final = 50_000
+RESULT_HELD_BYTES: Final = 16 * MIB
 #: Bytes of a batch on a data stream, above which it is cut further (far below TRANSPORT_FRAME_BYTES_MAX).
 STREAM_BATCH_BYTES: Final = 8 * MIB
 #: A batch with more bytes than this is compacted for another node on a worker thread.

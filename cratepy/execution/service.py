@@ -307,6 +307,10 @@ class ExecutionService:
         job.has_read = True
         return result
 
+    async def finish_runs(self) -> None:
+        """Return when this node has done its part in the queries that are running, those of other nodes' clients, too."""
+        await self._runs.wait_ended()
+
     def cancel(self, job_id: str, reason: CrateError | None = None) -> bool:
         """Stop a statement of this node's clients; False if it does not run (any more)."""
         return self._jobs.cancel(job_id, reason)

@@ -336,6 +336,7 @@ class _Node:
             async with trio.open_nursery() as nursery:
                 for listener in self._listeners:
                     nursery.start_soon(listener.stop)
+            await self._execution.finish_runs()
         scope.cancel()
 
     async def _load_what_data_needs(self) -> None:

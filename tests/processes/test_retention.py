@@ -47,7 +47,7 @@ def test_a_partition_stays_until_all_its_rows_are_too_old_and_while_it_is_held(n
     )
     insert(node, 1, 25, 45, 70, None)
     insert(node, 2, 35)
-    ((plan,),) = node.sql(f"EXPLAIN SELECT age FROM aging WHERE ts > {origin + 990 * DAY_MS}")["rows"]
+    ((plan,),) = node.sql(f"EXPLAIN SELECT age FROM aging WHERE ts > {origin + 990 * DAY_MS}::timestamptz")["rows"]
     assert "reads 1 of 5 partitions" in plan
     held = f"ALTER TABLE aging PARTITION (part = {origin + 920 * DAY_MS})"
     node.sql(f'{held} SET ("blocks.read_only" = true)')

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from cratepy import limits
 from cratepy.errors import (
     JobKilled,
     NodeUnavailable,
@@ -249,13 +250,15 @@ class QueryRunner:
             raise failed_or_elsewhere(run.error, run.plan.phases, self._cluster.state)
         if run.error is not None:
             raise run.error
+        await stream.release()
 
     async def _run_watched(self, run: Run, others: list[str], stream: QueryStream) -> None:
         failure: Exception | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._others.watch, run, others)
+            nursery.start_soon(stream.release, limits.RESULT_HELD_S)
             try:
-                await run_phases(run, self._parts, stream.deliver)
+                await run_phases(run, self._parts, stream.deliver_later)
             except Exception as raised:  # raised below as it is: the nursery would wrap it
                 failure = raised
             nursery.cancel_scope.cancel()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 
 import pyarrow as pa
@@ -23,6 +24,36 @@ class QueryStream:
         self._send, self._receive = trio.open_memory_channel[pa.RecordBatch](limits.RESULT_BATCHES_AHEAD)
         self._ended = trio.Event()
         self._error: Exception | None = None
+        self._held: deque[pa.RecordBatch] = deque()
+        self._held_rows = self._held_bytes = 0
+        self._is_released = False
+        self._releasing = trio.Lock()
+
+    async def deliver_later(self, batch: pa.RecordBatch) -> bool:
+        """:meth:`deliver`, but the first rows wait for :meth:`release` or for many more.
+
+        As long as nobody has seen a row, a query that loses a node can begin anew with other copies.
+        """
+        self._held.append(batch)
+        self._held_rows += batch.num_rows
+        self._held_bytes += batch.get_total_buffer_size()
+        if (
+            self._is_released
+            or self._held_rows > limits.RESULT_HELD_ROWS
+            or self._held_bytes > limits.RESULT_HELD_BYTES
+        ):
+            await self.release()
+        return True
+
+    async def release(self, after_s: float = 0.0) -> None:
+        """Deliver what is held, and hold nothing from then on."""
+        if after_s:
+            await trio.sleep(after_s)
+        self._is_released = True
+        async with self._releasing:
+            while self._held:
+                await self.deliver(self._held[0])
+                self._held.popleft()
 
     async def deliver(self, batch: pa.RecordBatch) -> bool:
         await self._send.send(batch)

@@ -122,6 +122,12 @@ class RunTable:
         while any(table_uuid in run.table_uuids for run in self._runs.values()):
             await self._one_ended.wait()
 
+    async def wait_ended(self) -> None:
+        """Return when the runs that there are now have ended."""
+        running = list(self._runs)
+        while any(run_id in self._runs for run_id in running):
+            await self._one_ended.wait()
+
     async def wait_released(self, copy: Shard) -> None:
         """Return when no run reads this copy here."""
         while any(run.shards.get((copy.table_uuid, copy.shard)) is copy for run in self._runs.values()):

@@ -157,7 +157,9 @@ def test_the_first_rows_come_before_the_last_are_made(tmp_path: Path) -> None:
     run(test, tmp_path)
 
 
-def test_a_reader_that_stops_reading_stops_all_producers(tmp_path: Path) -> None:
+def test_a_reader_that_stops_reading_stops_all_producers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "RESULT_HELD_ROWS", 0)
+
     async def test(made: list[Node]) -> None:
         result = await made[0].query(gathered(IDS, "n1"))
         for _ in range(5):
@@ -321,6 +323,24 @@ def test_a_lost_node_has_a_statement_without_rows_begun_anew_and_is_named(tmp_pa
         assert isinstance(outcome[0].error, NodeUnavailable)
         assert "name-n3" in str(outcome[0])
         await all_idle(made[:2])
+
+    run(test, tmp_path)
+
+
+def test_a_small_answer_is_begun_anew_although_other_nodes_have_sent_their_rows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "RESULT_HELD_S", 60)
+
+    async def test(made: list[Node]) -> None:
+        async def die_last() -> None:
+            await trio.sleep(0.3)
+            made[1].scope.cancel()
+            await trio.sleep_forever()
+
+        made[1].engine.gate = die_last
+        with pytest.raises(Unroutable):
+            await made[0].query(gathered(IDS, "n1"))
 
     run(test, tmp_path)
 
