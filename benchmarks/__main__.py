@@ -12,6 +12,7 @@ from benchmarks import (
     copy_csv,
     idle,
     join_order,
+    mirrors,
     partitions,
     point_read,
     replication,
@@ -36,6 +37,7 @@ BENCHMARKS = {
     "partitions": partitions.run,
     "replication": replication.run,
     "snapshots": snapshots.run,
+    "mirrors": mirrors.run,
 }
 
 
