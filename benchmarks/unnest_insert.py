@@ -60,11 +60,12 @@ def _by_server(first_ids: itertools.count[int]) -> dict[str, itertools.count[int
 
 
 def _turn(server: Server, *, statement: str, rows: int, clients: int, ids: dict[str, itertools.count[int]]) -> Turn:
-    return asyncio.run(_load(server, statement, rows=rows, clients=clients, first=next(ids[server.name])))
+    return asyncio.run(load(server, statement, rows=rows, clients=clients, first=next(ids[server.name])))
 
 
-async def _load(server: Server, statement: str, *, rows: int, clients: int, first: int) -> Turn:
-    batches = [columns(first + batch * rows, rows) for batch in range(BATCHES)]
+async def load(server: Server, statement: str, *, rows: int, clients: int, first: int, count: int = BATCHES) -> Turn:
+    """Write ``count`` batches."""
+    batches = [columns(first + batch * rows, rows) for batch in range(count)]
     connections = [
         await asyncpg.connect(host="127.0.0.1", port=server.port, user=server.user, database=server.database)
         for _ in range(clients)
@@ -84,7 +85,7 @@ async def _load(server: Server, statement: str, *, rows: int, clients: int, firs
     finally:
         for connection in connections:
             await connection.close()
-    return Turn(rows * BATCHES / seconds, rows * BATCHES, cpu_seconds)
+    return Turn(rows * count / seconds, rows * count, cpu_seconds)
 
 
 def columns(first: int, rows: int) -> tuple[list[Any], ...]:
