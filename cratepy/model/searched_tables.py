@@ -18,6 +18,7 @@ from cratepy.model.plan import (
     QueryPlan,
     UpdatePlan,
     direct_leaf,
+    key_read,
 )
 from cratepy.model.relations import RowCount
 
@@ -37,6 +38,14 @@ def searched_tables(plan: Plan) -> Iterator[tuple[str, str]]:
             yield from _of_query(plan.query)
         case _:
             return
+
+
+def is_by_key(plan: Plan) -> bool:
+    """Whether it is one of the small statements that search nothing, told in less time than by :func:`searched_tables`."""
+    if type(plan) is InsertPlan:
+        return plan.query is None
+    query = plan.find if isinstance(plan, UpdatePlan | DeletePlan) else plan
+    return type(query) is QueryPlan and not query.subplans and key_read(query) is not None
 
 
 def _of_query(plan: QueryPlan) -> Iterator[tuple[str, str]]:

@@ -55,6 +55,8 @@ class PreparedStatement:
         self._encoders: dict[tuple[int, ...], RowEncoder] = {}
         #: What ``extended_queries`` keeps from one execution to the next.
         self.extended_query: object = None
+        #: The values of the last Bind that could not be answered at once, until its portal takes them.
+        self._declined: tuple[Bind, CompiledStatement, list[object]] | None = None
 
     def current(self, session: Session) -> CompiledStatement | None:
         """The plan, if it was made for this cluster state and the session's view and may be used (again)."""
@@ -117,6 +119,21 @@ class PreparedStatement:
             ]
             self._decoders[formats] = found
         return found
+
+    def decline(self, bind: Bind, values: list[object]) -> None:
+        """This Bind needs a task. Its values are kept for that: arrays take long to decode."""
+        assert self.compiled is not None
+        self._declined = bind, self.compiled, values
+
+    def has_declined(self, bind: Bind) -> bool:
+        return self._declined is not None and self._declined[0] is bind
+
+    def values(self, bind: Bind) -> list[object]:
+        """The values of a Bind. Raises what the decoders raise."""
+        declined, self._declined = self._declined, None
+        if declined is not None and declined[0] is bind and declined[1] is self.compiled:
+            return declined[2]
+        return decoded(self.decoders(bind.parameter_formats), bind.parameters)
 
     def column_decoders(self, formats: tuple[int, ...]) -> list[ColumnDecoder]:
         """One decoder per parameter that takes the values of many Binds."""

@@ -99,7 +99,7 @@ class AtOnce:
         the Bind are left for the decoder.
         """
         statement = self._statements.get(bind.statement)
-        if statement is None or bind.portal or self._portals:
+        if statement is None or bind.portal or self._portals or statement.has_declined(bind):
             return False
         session, decoder = self._session, self._decoder
         compiled = statement.current(session)
@@ -129,6 +129,7 @@ class AtOnce:
             if outcome is not Unanswered.PENDING:
                 self.awaits_answer = False
         if outcome is Unanswered.NEEDS_TASK:
+            statement.decline(bind, parameters)
             return False
         statement.mark_used()
         # Only now: an error leaves the client waiting for what follows its Sync.

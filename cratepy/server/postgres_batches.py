@@ -157,9 +157,7 @@ class ExecuteBatch:
         if not self.bind.parameters:
             return ParameterColumns((), self.count)
         if self.count == 1:
-            decoders = self.statement.decoders(self.bind.parameter_formats)
-            (row,) = self._rows()
-            return [decoded(decoders, row)]
+            return [self.statement.values(self.bind)]
         pieces = [*self._pieces, *self._columns_of(self._parts[len(self._pieces) :])]
         pieces = [piece for piece in pieces if piece]
         return ParameterColumns([joined_columns(parts) for parts in zip(*pieces, strict=True)], self.count)

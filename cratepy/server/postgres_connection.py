@@ -54,7 +54,7 @@ from cratepy.protocols.postgres.messages import (
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.server.conversations import Conversations
 from cratepy.server.copy_streams import copy_from_client, copy_to_client
-from cratepy.server.portals import Portal, PreparedStatement, check_result_formats, decoded
+from cratepy.server.portals import Portal, PreparedStatement, check_result_formats
 from cratepy.server.postgres_at_once import AtOnce
 from cratepy.server.postgres_batches import ExecuteBatch, is_batchable
 from cratepy.server.postgres_results import send_all, send_some, write_notices
@@ -332,7 +332,7 @@ class PostgresConnection:
     ) -> None:
         parameters: list[object] = []
         if message.parameters and compiled is not None:
-            parameters = decoded(statement.decoders(message.parameter_formats), message.parameters)
+            parameters = statement.values(message)
         replaced = self._portals.get(message.portal)
         if message.portal and (replaced is not None or message.portal in self.session.cursors):
             raise CursorExists(f'cursor "{message.portal}" already exists')

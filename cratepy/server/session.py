@@ -50,7 +50,7 @@ from cratepy.model.plan import (
 )
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import SettingValue
-from cratepy.model.searched_tables import searched_tables
+from cratepy.model.searched_tables import is_by_key, searched_tables
 from cratepy.model.session_settings import READ_OWN_WRITES
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
@@ -293,7 +293,7 @@ class Session:
     def _unseen(self, plan: Plan) -> set[tuple[str, str]]:
         """What a statement searches, and the session has written to since it was refreshed: see :func:`searched_tables`."""
         written = self._written
-        if not written or self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
+        if not written or is_by_key(plan) or self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
             return set()
         return {
             (table, uuid) for table, uuid in searched_tables(plan) if table in written and uuid not in written[table]

@@ -29,7 +29,7 @@ from cratepy.storage.stored import StoredBlock
 from cratepy.storage.stored_subcolumns import subcolumn_reader
 
 #: Up to this many ids are looked up one by one; more together.
-_SINGLE_LOOKUPS_MAX: Final = 32
+_SINGLE_LOOKUPS_MAX: Final = 128
 #: From so many rows of a block on a system column is decoded as a whole.
 _WHOLE_BLOCK_MIN: Final = 256
 

@@ -251,28 +251,12 @@ class KeyReads:
     def _keys(self, prepared: _Prepared, context: StatementContext) -> _Keys:
         """The ids to read and their shards; keys with a NULL are left out, equal ones are one."""
         leaf, definition = prepared.leaf, prepared.definition
-        if leaf.key_list is not None:
-            keys = [(value,) for value in _listed_values(leaf.key_list, context)]
+        values = values_of(prepared.parts, context) if leaf.key_list is None else _listed_values(leaf.key_list, context)
+        width = len(leaf.keys[0]) if leaf.keys and leaf.key_list is None else 1
+        if width == 1 and _ID_TYPES.issuperset(map(type, values)):
+            routings = {text: text for text in [str(value) for value in values if value is not None]}
         else:
-            values = values_of(prepared.parts, context)
-            width = len(leaf.keys[0]) if leaf.keys else 1
-            keys = [tuple(values[start : start + width]) for start in range(0, len(values), width)]
-        routings: dict[str, str] = {}
-        position = prepared.routing_position
-        for key in keys:
-            if None in key:
-                continue
-            if leaf.is_by_id or (len(key) == 1 and type(key[0]) in (int, str)):
-                document = str(key[0])
-            else:
-                document = document_id(key, definition)
-            if document in routings:
-                continue
-            routing = document
-            if position is not None:
-                part = known_key_part(definition, definition.primary_key[position])
-                routing = key_text(key[position], part.type)
-            routings[document] = routing
+            routings = _routings(prepared, [values[start : start + width] for start in range(0, len(values), width)])
         ids = list(routings)
         if prepared.asks_all_shards:
             places = all_places(self._cluster.state, definition)
@@ -283,6 +267,18 @@ class KeyReads:
         if len(ids) == 1:
             return _Keys(ids, [prepared.shard_of(routings[ids[0]])])
         return _Keys(ids, shards_of(list(routings.values()), definition).tolist())
+
+
+def _routings(prepared: _Prepared, keys: list[list[Any]]) -> dict[str, str]:
+    """The routing texts of keys by their ids."""
+    definition, position = prepared.definition, prepared.routing_position
+    part = None if position is None else known_key_part(definition, definition.primary_key[position])
+    routings = {}
+    for key in keys:
+        if None not in key:
+            document = str(key[0]) if prepared.leaf.is_by_id else document_id(key, definition)
+            routings[document] = document if position is None or part is None else key_text(key[position], part.type)
+    return routings
 
 
 def _prepared(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition) -> _Prepared:

@@ -38,19 +38,16 @@ def constant_values(expressions: Sequence[Expression], context: StatementContext
     found: list[Any] = []
     taken = 0
     for expression in expressions:
-        found.append(_constant_value(expression, context))
-        taken += 0 if isinstance(expression, Literal | Parameter) else weight(found[-1])
-        if taken > limits.RESULT_ROW_BYTES_MAX:
-            raise CircuitBreaking(f"Constants take more than the limit of {limits.RESULT_ROW_BYTES_MAX} bytes")
+        if type(expression) is Parameter:
+            found.append(context.parameters[expression.index])
+        elif type(expression) is Literal:
+            found.append(expression.value)
+        else:
+            found.append(value_of(expression, NO_COLUMNS, context))
+            taken += weight(found[-1])
+            if taken > limits.RESULT_ROW_BYTES_MAX:
+                raise CircuitBreaking(f"Constants take more than the limit of {limits.RESULT_ROW_BYTES_MAX} bytes")
     return found
-
-
-def _constant_value(expression: Expression, context: StatementContext) -> Any:
-    if isinstance(expression, Literal):
-        return expression.value
-    if isinstance(expression, Parameter):
-        return context.parameters[expression.index]
-    return value_of(expression, NO_COLUMNS, context)
 
 
 def fold(expressions: Sequence[Expression]) -> list[Expression]:

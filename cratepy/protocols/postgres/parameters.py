@@ -12,11 +12,13 @@ import math
 import re
 import struct
 from collections.abc import Callable, Sequence
+from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final
 from uuid import UUID
 
 import msgspec
+import numpy as np
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
 from cratepy.model.parameter_columns import ParameterColumn
@@ -44,6 +46,11 @@ _INT_RANGES: Final = {
 }
 #: The subscripts PostgreSQL prints in front of arrays that do not start at 1.
 _BOUNDS: Final = re.compile(r"\A(?:\[-?\d+:-?\d+\])+=")
+#: Printable ASCII without quotes, commas, backslashes and braces; blanks only inside.
+_BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?: ++[!#-+\--\[\]-z|~]++)*+"
+_BARE_ITEMS: Final = re.compile(rb"\{%s(?:,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
+_QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?:,"[^"\\]*+")*+\}')
+_SIZE_AT: Final = struct.Struct(">i").unpack_from
 _TRUE: Final = frozenset({"t", "true", "y", "yes", "on", "1", "tr", "tru", "ye"})
 _FALSE: Final = frozenset({"f", "false", "n", "no", "off", "0", "fa", "fal", "fals", "of"})
 
@@ -80,14 +87,8 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
             texts = column.texts()
             return decode(column.items()) if texts is None else texts
         numbers = None if dtype is None else column.numbers(dtype)
-        if numbers is None:
+        if numbers is None or (numbers := _sql_numbers(numbers, data_type)) is None:
             return decode(column.items())
-        if kind == "boolean":
-            numbers = numbers != 0
-        elif data_type.is_timestamp:
-            if len(numbers) and (int(numbers.min()) in _INFINITIES or int(numbers.max()) in _INFINITIES):
-                return decode(column.items())
-            numbers = numbers // 1_000 + POSTGRES_EPOCH_MS
         # A real is the double that is as long as it, which only Python's conversion tells.
         return numbers.tolist() if kind == "real" else numbers
 
@@ -150,7 +151,37 @@ def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
     decode = _text_value(data_type)
     if declared_oid == BYTEA_OID:
         return lambda data: bytes.fromhex(data[2:].decode()).decode() if data[:2] == b"\\x" else data.decode()
+    element = data_type.element
+    if element is not None and element.kind != "array":
+        read_items = _items_decoder(element, 0, is_binary=False)
+        return lambda data: _plain_array(data, read_items) or decode(data.decode())
+    if data_type.is_integer:
+        return partial(_text_integer, *_INT_RANGES[data_type.kind], decode)
     return lambda data: decode(data.decode())
+
+
+def _text_integer(low: int, high: int, decode: Callable[[str], Any], data: bytes) -> Any:
+    """Most parameters are keys: plain digits are read without the calls of ``decode``."""
+    if data.isdigit() and low <= (value := int(data)) <= high:
+        return value
+    return decode(data.decode())
+
+
+def _plain_array(data: bytes, read_items: Callable[[Sequence[bytes | None]], list[Any]]) -> list[Any] | None:
+    """The items of ``{a,b}`` or ``{"a","b"}``, read together; None: :func:`_text_array` knows all forms, and what is wrong."""
+    items: Sequence[bytes | None]
+    if _BARE_ITEMS.fullmatch(data):
+        items = bare = data[1:-1].split(b",")
+        if b"NULL" in data.upper():
+            items = [None if item.upper() == b"NULL" else item for item in bare]
+    elif _QUOTED_ITEMS.fullmatch(data):
+        items = data.split(b'"')[1::2]
+    else:
+        return None
+    try:
+        return read_items(items)
+    except CrateError:
+        return None
 
 
 def _text_value(data_type: DataType) -> Callable[[str], Any]:
@@ -484,17 +515,50 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
     # Every element takes at least its length of four bytes: a huge count cannot make a huge list.
     if min(sizes) < 0 or count * 4 > len(data) - position:
         raise struct.error("array")
-    values: list[Any] = []
-    for _ in range(count):
-        size = struct.unpack_from(">i", data, position)[0]
-        position += 4
-        if size == -1:
-            values.append(None)
-            continue
-        if size < 0 or position + size > len(data):
-            raise struct.error("array")
-        values.append(decode(data[position : position + size]))
-        position += size
+    is_same_kind = leaf is None or leaf.kind == element.kind or leaf.kind not in _INT_RANGES
+    values = _fixed_items(data, position, count, element) if is_same_kind else None
+    if values is None:
+        values = _items(data, position, count, decode)
     for size in reversed(sizes[1:]):
         values = [values[i : i + size] for i in range(0, len(values), size)] if size else []
     return values
+
+
+def _items(data: bytes, position: int, count: int, decode: Decoder) -> list[Any]:
+    values: list[Any] = []
+    end = len(data)
+    for _ in range(count):
+        (size,) = _SIZE_AT(data, position)
+        start = position + 4
+        position = start + size
+        if size == -1:
+            position = start
+            values.append(None)
+        elif size < 0 or position > end:
+            raise struct.error("array")
+        else:
+            values.append(decode(data[start:position]))
+    return values
+
+
+def _fixed_items(data: bytes, position: int, count: int, element: DataType) -> list[Any] | None:
+    """:func:`_items` of numbers or times without a NULL, all together; None of others."""
+    dtype = _COLUMN_DTYPES.get(element.kind)
+    if dtype is None or len(data) - position != count * (4 + np.dtype(dtype).itemsize):
+        return None
+    items = np.frombuffer(data, [("size", ">i4"), ("value", dtype)], count, position)
+    if items["size"].tolist() != [np.dtype(dtype).itemsize] * count:
+        return None
+    numbers = _sql_numbers(items["value"], element)
+    return None if numbers is None else numbers.tolist()
+
+
+def _sql_numbers(numbers: Any, data_type: DataType) -> Any:
+    """The SQL values of numbers as they come on the wire; None if a time is infinite."""
+    if data_type.kind == "boolean":
+        return numbers != 0
+    if not data_type.is_timestamp:
+        return numbers
+    if len(numbers) and (int(numbers.min()) in _INFINITIES or int(numbers.max()) in _INFINITIES):
+        return None
+    return numbers // 1_000 + POSTGRES_EPOCH_MS
