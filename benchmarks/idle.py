@@ -1,4 +1,4 @@
-"""From process start to the first answer, and the memory of an idle node. The peers are fixed bounds: one second, 150 MiB."""
+"""From process start to the first answer, and the memory of an idle node. The peers are fixed bounds: one second, 100 MiB."""
 
 from __future__ import annotations
 
@@ -34,6 +34,6 @@ def run() -> list[Claim]:
             cluster.stop()
     return [
         Claim("start to first answer", seconds, 1.0, "s", "bound", 1, True),
-        Claim("memory of an idle node", mebibytes, 150, "MiB", "bound", 1, True),
+        Claim("memory of an idle node", mebibytes, 100, "MiB", "bound", 1, True),
         Claim("CPU of an idle node", cpu, 1.0, "%", "bound", 1, True),
     ]

@@ -338,8 +338,8 @@ OBJECT_DEPTH_MAX: Final = 100
 #: Nesting of arrays in a column; Arrow's files end at 64.
 ARRAY_DEPTH_MAX: Final = 32
 #: Bytes of a file that COPY FROM reads and parses at once, and parsed blocks waiting to be written.
-COPY_BLOCK_BYTES: Final = 4 * MIB
-COPY_BLOCKS_AHEAD: Final = 4
+COPY_CHUNK_BYTES: Final = 4 * MIB
+COPY_CHUNKS_AHEAD: Final = 4
 #: Bytes of one line of a file for COPY FROM.
 COPY_LINE_BYTES_MAX: Final = 64 * MIB
 #: Files of one COPY FROM.

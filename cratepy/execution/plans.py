@@ -12,7 +12,7 @@ from cratepy.execution.commands.passwords import run_role
 from cratepy.execution.commands.statements import Killer, explain, run_command, wants_no_rows
 from cratepy.execution.mirroring.mirror_service import MirrorService
 from cratepy.execution.results import Result
-from cratepy.execution.snapshots.service import SnapshotService
+from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.writes.copy_to import Exporter
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.expressions import Expression

@@ -49,7 +49,7 @@ from cratepy.execution.replication.replicator import Replicator
 from cratepy.execution.rerouting import Recompile, Rerouting
 from cratepy.execution.results import BulkItem, Result, runs_of
 from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
-from cratepy.execution.snapshots.service import SnapshotService
+from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.upkeep.refresh import Refresher
 from cratepy.execution.upkeep.scrubbing import Scrubber

@@ -148,3 +148,26 @@ Expression = (
 
 TRUE = Literal(True, BOOLEAN)
 FALSE = Literal(False, BOOLEAN)
+
+
+def operands(expression: Expression, function: str) -> list[Expression]:
+    """The operands of a chain of one operator, in order; without recursion, because chains are as long as clients write them."""
+    found: list[Expression] = []
+    waiting = [expression]
+    while waiting:
+        node = waiting.pop()
+        if isinstance(node, Call) and node.function == function:
+            waiting.extend(reversed(node.arguments))
+        else:
+            found.append(node)
+    return found
+
+
+def conjuncts(predicate: Expression | None) -> list[Expression]:
+    """The predicates joined by AND, in order; none for a missing or TRUE predicate."""
+    return [] if predicate is None else [part for part in operands(predicate, "op_and") if part != TRUE]
+
+
+def disjuncts(predicate: Expression) -> list[Expression]:
+    """The predicates joined by OR, in order."""
+    return operands(predicate, "op_or")

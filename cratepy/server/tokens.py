@@ -10,10 +10,7 @@ Source: RFC 7519, RFC 7517; CrateDB's docs, "JWT authentication".
 
 from __future__ import annotations
 
-import http.client
 import logging
-import re
-import urllib.request
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,7 +27,6 @@ if TYPE_CHECKING:
     from jwt import PyJWK
 
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512")
-_MAX_AGE: Final = re.compile(r"max-age=(\d{1,9})")
 #: A number with more digits is no time, but JSON may have it.
 _LATEST_S: Final = 2**53
 log = logging.getLogger("cratepy.node")
@@ -115,38 +111,21 @@ class TokenChecker:
 
     async def _ask(self, issuer: str, now: float) -> Keys:
         """None for a while, if they cannot be read."""
+        from cratepy.server.issuers import fetch_keys  # few clients have tokens
+
         try:
             with trio.fail_after(
                 2 * limits.ISSUER_WAIT_S
             ):  # one that sends a byte now and then is never late for the socket
-                body, max_age_s = await trio.to_thread.run_sync(_fetch, issuer, abandon_on_cancel=True)
+                body, max_age_s = await trio.to_thread.run_sync(fetch_keys, issuer, abandon_on_cancel=True)
             return Keys(_read(body), now, now + max(max_age_s, limits.ISSUER_PAUSE_S))
-        except (OSError, ValueError, http.client.HTTPException, trio.TooSlowError, msgspec.DecodeError) as error:
+        except (OSError, ValueError, trio.TooSlowError, msgspec.DecodeError) as error:
             log.warning("the keys of the issuer of tokens %s cannot be read: %s", issuer, error or "it is too slow")
             return Keys({}, now, now + limits.ISSUER_PAUSE_S)
 
 
 def _unsigned() -> Unauthorized:
     return Unauthorized("No user has the issuer and the username of this token, or the issuer has not signed it")
-
-
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """The administrator has named one address, and no other is asked."""
-
-    def redirect_request(self, *_: Any, **__: Any) -> None:
-        return None
-
-
-def _fetch(issuer: str) -> tuple[bytes, float]:
-    """The reply, and for how many seconds it may be kept."""
-    if not issuer.startswith(("https://", "http://")):
-        raise ValueError(f"{issuer} is no address of a web server")
-    with urllib.request.build_opener(_NoRedirects).open(issuer, timeout=limits.ISSUER_WAIT_S) as reply:
-        body: bytes = reply.read(limits.ISSUER_BYTES_MAX + 1)
-        found = _MAX_AGE.search(reply.headers.get("Cache-Control", ""))
-    if len(body) > limits.ISSUER_BYTES_MAX:
-        raise ValueError(f"the reply has more than {limits.ISSUER_BYTES_MAX} bytes")
-    return body, float(found[1]) if found else limits.ISSUER_PAUSE_S
 
 
 def _read(body: bytes) -> dict[str, PyJWK]:

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 import numpy as np
 import pyarrow as pa
-import pyarrow.json as pajson
 
 from cratepy.errors import CrateError
 from cratepy.functions.casts import json_value_as
@@ -217,6 +216,8 @@ def _parsed_objects(texts: pa.Array, shape: pa.DataType) -> pa.Array:
     _, offsets, data = lines.buffers()
     edges = np.frombuffer(offsets, dtype=np.int32)[lines.offset : lines.offset + len(lines) + 1]
     first, last = int(edges[0]), int(edges[-1])
+    import pyarrow.json as pajson  # only tables with objects need it
+
     table = pajson.read_json(
         pa.BufferReader(data.slice(first, last - first)),
         read_options=pajson.ReadOptions(use_threads=False, block_size=last - first + 1),

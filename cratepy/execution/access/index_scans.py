@@ -24,7 +24,7 @@ from cratepy.functions.evaluate import has_columns, subexpressions, value_of
 from cratepy.model import compute as pc
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_type, from_arrow
-from cratepy.model.expressions import Call, Column, Expression, InList
+from cratepy.model.expressions import Call, Column, Expression, InList, conjuncts
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import MATCH_SOURCE_PREFIX, Scan, TextMatch
 from cratepy.model.search import IndexedSource, MatchQuery, PrefixQuery, TermsQuery, TextQuery
@@ -262,7 +262,7 @@ def _exact_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
     indexes = {c.id: by_source[c.source] for c in scan.columns if c.source in by_source and c.type.kind == "text"}
     found: list[TextQuery] = []
     query: TextQuery | None
-    for predicate in _conjuncts(scan.filter):
+    for predicate in conjuncts(scan.filter):
         match predicate:
             case Call(function="op_=", arguments=(Column(id=known), value)) if known in indexes:
                 query = _terms(indexes[known], [value], context)
@@ -277,12 +277,6 @@ def _exact_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
         if query is not None:
             found.append(query)
     return found
-
-
-def _conjuncts(predicate: Expression) -> list[Expression]:
-    if isinstance(predicate, Call) and predicate.function == "op_and":
-        return [part for argument in predicate.arguments for part in _conjuncts(argument)]
-    return [predicate]
 
 
 def _terms(index: str, values: Sequence[Expression], context: StatementContext) -> TermsQuery | None:

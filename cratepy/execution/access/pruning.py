@@ -27,7 +27,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.writes.values import values_of
 from cratepy.functions.evaluate import has_columns, has_effect, is_volatile
 from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter
+from cratepy.model.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, operands
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Scan
 from cratepy.model.types import DataType
@@ -147,7 +147,7 @@ class _Reader:
         """What rows must satisfy for which the expression is true (negated: false)."""
         match expression:
             case Call(function="op_and" | "op_or" as function):
-                parts = [self.demands(part, is_negated=is_negated) for part in _terms(expression, function)]
+                parts = [self.demands(part, is_negated=is_negated) for part in operands(expression, function)]
                 return reduce(_all if (function == "op_and") is not is_negated else _any, parts)
             case Call(function="op_not", arguments=(argument,)):
                 return self.demands(argument, is_negated=not is_negated)
@@ -265,19 +265,6 @@ def _any(one: _Demands, other: _Demands) -> _Demands:
     if one is None or other is None:
         return one if other is None else other
     return {source: demand.either(other[source]) for source, demand in one.items() if source in other}
-
-
-def _terms(expression: Expression, function: str) -> list[Expression]:
-    """The parts of a chain of ANDs or ORs; not recursive, for chains are long."""
-    terms: list[Expression] = []
-    pending = [expression]
-    while pending:
-        term = pending.pop()
-        if isinstance(term, Call) and term.function == function:
-            pending.extend(reversed(term.arguments))
-        else:
-            terms.append(term)
-    return terms
 
 
 def _keeps_order(source: str, target: str) -> bool:

@@ -18,24 +18,11 @@ import msgspec
 
 from cratepy.execution.engine.trees import conjunction
 from cratepy.functions.evaluate import subexpressions
-from cratepy.model.expressions import FALSE, Aggregate, Branch, Call, Case, Column, Expression, Literal
+from cratepy.model.expressions import FALSE, Aggregate, Branch, Call, Case, Column, Expression, Literal, operands
 from cratepy.model.types import BOOLEAN, DataType
 
 MayFail = Callable[[Expression], bool]
 _COMPARISONS: Final = frozenset({"op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>="})
-
-
-def terms(expression: Expression, function: str) -> list[Expression]:
-    """The operands of a chain of AND or OR, in order."""
-    found: list[Expression] = []
-    waiting = [expression]
-    while waiting:
-        node = waiting.pop()
-        if isinstance(node, Call) and node.function == function:
-            waiting.extend(reversed(node.arguments))
-        else:
-            found.append(node)
-    return found
 
 
 def guarded_conditions(conditions: Sequence[Expression], may_fail: MayFail) -> list[Expression]:
@@ -68,11 +55,11 @@ def guarded_operands(expression: Call, may_fail: MayFail) -> tuple[Expression, E
 
     The second half is needed unless the first has decided already: was false for AND, true for OR.
     """
-    operands = terms(expression, expression.function)
-    if not any(may_fail(operand) for operand in operands[1:]):
+    chained = operands(expression, expression.function)
+    if not any(may_fail(operand) for operand in chained[1:]):
         return None
-    middle = len(operands) // 2
-    first, second = _chain(expression.function, operands[:middle]), _chain(expression.function, operands[middle:])
+    middle = len(chained) // 2
+    first, second = _chain(expression.function, chained[:middle]), _chain(expression.function, chained[middle:])
     if not may_fail(second):
         return first, second
     decided = Call("op_is_false" if expression.function == "op_and" else "op_is_true", (first,), BOOLEAN)

@@ -18,13 +18,21 @@ from cratepy.execution.engine.trees import (
     changed_expressions,
     column_of,
     conjunction,
-    conjuncts,
     nodes,
     outer_columns,
     passing,
     same,
 )
-from cratepy.model.expressions import Aggregate, Call, Column, Expression, Literal, OuterColumn, Window
+from cratepy.model.expressions import (
+    Aggregate,
+    Call,
+    Column,
+    Expression,
+    Literal,
+    OuterColumn,
+    Window,
+    conjuncts,
+)
 from cratepy.model.relations import (
     Aggregation,
     Apply,

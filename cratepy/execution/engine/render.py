@@ -25,12 +25,12 @@ from cratepy.errors import BadRequest
 from cratepy.execution.engine.aggregation import aggregate, window
 from cratepy.execution.engine.casting import arrow_cast
 from cratepy.execution.engine.expressions import Text, conditions_text, joined, opaque, render, set_call, sort_keys
-from cratepy.execution.engine.guarding import guarded_join, terms
+from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.substitution import substituted
 from cratepy.execution.engine.trees import constant_columns, nodes, with_key_columns
 from cratepy.functions.evaluate import NO_COLUMNS, is_volatile, value_of
-from cratepy.model.expressions import Aggregate, Column, Expression, SortKey, Window
+from cratepy.model.expressions import Aggregate, Column, Expression, SortKey, Window, operands
 from cratepy.model.relations import (
     Aggregation,
     Apply,
@@ -185,7 +185,7 @@ class Renderer:
     def _filter(self, select: _Select, predicate: Expression) -> _Select:
         if select.items is not None or select.limit:
             select = self._wrapped(select)
-        select.conditions.extend(terms(predicate, "op_and"))
+        select.conditions.extend(operands(predicate, "op_and"))
         return select
 
     def _unmatched(self, relation: Filter) -> _Select:
@@ -316,7 +316,7 @@ class Renderer:
         conditions = [check for check in (checks.pairs,) if check is not None]
         if relation.condition is not None:
             left_ids = frozenset(column.id for column in output_columns(relation.left))
-            written = guarded_join(terms(relation.condition, "op_and"), left_ids, self._text.may_fail)
+            written = guarded_join(operands(relation.condition, "op_and"), left_ids, self._text.may_fail)
             conditions.extend(render(condition, self._text) for condition in written)
         if conditions:
             kind = "inner" if relation.kind == "cross" else relation.kind

@@ -22,7 +22,7 @@ import pyarrow as pa
 from cratepy.execution.engine.expressions import Text
 from cratepy.functions.evaluate import subexpressions
 from cratepy.model.arrow import arrow_type
-from cratepy.model.expressions import Call, Column, Expression, Literal
+from cratepy.model.expressions import Call, Column, Expression, Literal, conjuncts
 from cratepy.model.relations import (
     Aggregation,
     Apply,
@@ -189,12 +189,10 @@ def _loops(relation: Relation) -> list[Join]:
 
 
 def _is_loop(join: Join) -> bool:
-    return join.condition is None or not _has_equality(join.condition, join)
+    return not any(_is_equality(part, join) for part in conjuncts(join.condition))
 
 
-def _has_equality(condition: Expression, join: Join) -> bool:
-    if isinstance(condition, Call) and condition.function == "op_and":
-        return any(_has_equality(part, join) for part in condition.arguments)
+def _is_equality(condition: Expression, join: Join) -> bool:
     if not isinstance(condition, Call) or condition.function not in ("op_=", "op_is_not_distinct_from"):
         return False
     left = {column.id for column in output_columns(join.left)}

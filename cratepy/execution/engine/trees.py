@@ -202,14 +202,6 @@ def conjunction(conditions: list[Expression]) -> Expression:
     return result
 
 
-def conjuncts(predicate: Expression) -> Iterator[Expression]:
-    if isinstance(predicate, Call) and predicate.function == "op_and":
-        for argument in predicate.arguments:
-            yield from conjuncts(argument)
-    else:
-        yield predicate
-
-
 def changed_expressions(relation: Relation, change: Callable[[Expression], Expression]) -> Relation:
     """The tree with every expression replaced."""
     match relation:

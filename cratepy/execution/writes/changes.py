@@ -22,7 +22,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
 from cratepy.execution.writes.assignments import is_constant
 from cratepy.execution.writes.begun import BegunWrite, run_at_once
-from cratepy.execution.writes.blocks import first_error
+from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
 from cratepy.execution.writes.found_rows import FoundRows, Pace, piece_of_found, piece_of_newer
 from cratepy.execution.writes.growth import definition_of

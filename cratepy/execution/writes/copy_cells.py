@@ -1,6 +1,6 @@
 """Texts of a file read as the types of their columns, in all the ways that can mean one thing only.
 
-In: the columns of a block. Out: the same with SQL values for texts, and an error for each row with one that cannot be read, which
+In: the columns of a chunk. Out: the same with SQL values for texts, and an error for each row with one that cannot be read, which
 names the value and the option that would read it. What a cast takes as it is goes by the column; the rest is spelled anew first
 (``copy_numbers``, ``copy_days``).
 """

@@ -1,7 +1,7 @@
-"""Blocks of CSV files to columns of a table.
+"""Chunks of CSV files to columns of a table.
 
-In: a block of whole records. Out: a :class:`~cratepy.execution.writes.copy_parse.ParsedBlock`. The fast way parses all rows at
-once (Arrow's CSV reader with the columns' types); if a row refuses, the block is parsed again as texts, and then record by
+In: a chunk of whole records. Out: a :class:`~cratepy.execution.writes.copy_parse.ParsedBlock`. The fast way parses all rows at
+once (Arrow's CSV reader with the columns' types); if a row refuses, the chunk is parsed again as texts, and then record by
 record, so that errors have line numbers.
 """
 
@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.csv as pacsv
 
 from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError
-from cratepy.execution.writes.copy_blocks import Block
+from cratepy.execution.writes.copy_chunks import Chunk
 from cratepy.execution.writes.copy_encodings import as_text, is_readable, unreadable
 from cratepy.execution.writes.copy_header import Header, unknown_name
 from cratepy.execution.writes.copy_options import CopyOptions
@@ -35,7 +35,7 @@ _MODES: Final = ("plain", "zoned", "stamps", "texts")
 
 @dataclass(slots=True)
 class CsvMemory:
-    """The first of the ``_MODES`` that may fit the next block of a file."""
+    """The first of the ``_MODES`` that may fit the next chunk of a file."""
 
     mode: str = "plain"
 
@@ -53,7 +53,7 @@ class _Columns:
 
 
 def parse_csv(
-    block: Block,
+    chunk: Chunk,
     names: Sequence[str],
     wanted: Sequence[str],
     layout: TableLayout,
@@ -62,24 +62,24 @@ def parse_csv(
     *,
     unknown: UnknownNames,
 ) -> ParsedBlock:
-    """A block of records. ``names`` are the file's columns, ``wanted`` those to import; new columns are texts."""
-    assert block.header is not None
+    """A chunk of records. ``names`` are the file's columns, ``wanted`` those to import; new columns are texts."""
+    assert chunk.header is not None
     columns = _Columns(tuple(names), tuple(place for place, name in enumerate(names) if name in wanted))
     known = {*layout.position_by_name, *wanted}
     new = None if unknown == "ignored" else next((name for name in names if name and name not in known), None)
     table = None
-    if new is None and block.is_regular:
+    if new is None and chunk.is_regular:
         for mode in _MODES[_MODES.index(memory.mode) :]:
-            table = _by_arrow(block.data, columns, block.header.delimiter, layout, options, mode=mode)
+            table = _by_arrow(chunk.data, columns, chunk.header.delimiter, layout, options, mode=mode)
             if table is not None:
-                # Odd values in one block are no reason to look at each of all others.
+                # Odd values in one chunk are no reason to look at each of all others.
                 memory.mode = memory.mode if mode == "texts" else mode
                 break
     if table is None or _has_odd_rows(table, columns):
-        return _by_record(block, columns, block.header, new, layout, options)
+        return _by_record(chunk, columns, chunk.header, new, layout, options)
     targets = tuple(names[place] for place in columns.targets)
     parsed = [of_type(table.column(str(place)), _type_of(names[place], layout)) for place in columns.targets]
-    return ParsedBlock(table.num_rows, targets, parsed, _LazyLines(block, block.header.delimiter))
+    return ParsedBlock(table.num_rows, targets, parsed, _LazyLines(chunk, chunk.header.delimiter))
 
 
 def _type_of(name: str, layout: TableLayout) -> DataType:
@@ -147,19 +147,19 @@ def _has_odd_rows(table: pa.Table, columns: _Columns) -> bool:
 
 
 def _by_record(
-    block: Block, columns: _Columns, header: Header, new: str | None, layout: TableLayout, options: CopyOptions
+    chunk: Chunk, columns: _Columns, header: Header, new: str | None, layout: TableLayout, options: CopyOptions
 ) -> ParsedBlock:
     """Record by record: too many values are an error of the record, too few leave the last columns NULL."""
-    assert isinstance(block.data, bytes)
+    assert isinstance(chunk.data, bytes)
     names = columns.names
     values: list[list[Any] | pa.Array] = [[] for _ in columns.targets]
     errors: dict[int, CrateError] = {}
     lines: list[int] = []
-    text = as_text(block.data)
+    text = as_text(chunk.data)
     is_all_text = is_readable(text)
     no_text: CrateError | None = None
     no_column = None if new is None else ColumnUnknown(unknown_name(new, header, layout.position_by_name))
-    for record in records(text, header.delimiter, block.first_line, is_regular=block.is_regular):
+    for record in records(text, header.delimiter, chunk.first_line, is_regular=chunk.is_regular):
         cells, error = record.cells, record.error or no_column
         if record.is_blank:
             continue
@@ -169,8 +169,8 @@ def _by_record(
             error = BadCopyFileFormat(f"`{misplaced}` stands where the header, line {header.line}, has no name")
         elif error is None and not is_all_text and not is_readable("".join(cells)):
             if no_text is None:
-                start = behind_lines(block.data, record.line - block.first_line)
-                no_text = unreadable(as_text(block.data[start:]), record.line, block.encoding)
+                start = behind_lines(chunk.data, record.line - chunk.first_line)
+                no_text = unreadable(as_text(chunk.data[start:]), record.line, chunk.encoding)
             error = no_text
         if error is not None:
             errors[len(lines)] = error
@@ -188,14 +188,14 @@ def _unnamed_value(cells: Sequence[str], columns: _Columns) -> str | None:
 class _LazyLines:
     """Line numbers of records, counted only if somebody asks (a row failed)."""
 
-    def __init__(self, block: Block, delimiter: str) -> None:
-        self._block = block
+    def __init__(self, chunk: Chunk, delimiter: str) -> None:
+        self._chunk = chunk
         self._delimiter = delimiter
         self._lines: list[int] | None = None
 
     def __call__(self, row: int) -> int:
         if self._lines is None:
-            text = as_text(self._block.data)
-            found = records(text, self._delimiter, self._block.first_line, is_regular=True)
+            text = as_text(self._chunk.data)
+            found = records(text, self._delimiter, self._chunk.first_line, is_regular=True)
             self._lines = [record.line for record in found]
         return self._lines[row]

@@ -109,7 +109,7 @@ def shown(encoding: Encoding) -> str:
 
 
 def as_text(data: bytes) -> str:
-    """A block as text; bytes that are no UTF-8 become lone surrogates, which :func:`unreadable` finds."""
+    """A chunk as text; bytes that are no UTF-8 become lone surrogates, which :func:`unreadable` finds."""
     return data.decode("utf-8", "surrogateescape")
 
 
@@ -131,7 +131,7 @@ def count_pairs(data: bytes, pair: bytes) -> int:
 
 
 def is_utf8(data: bytes) -> bool:
-    """Whether a block is text. Arrow looks without holding up other threads."""
+    """Whether a chunk is text. Arrow looks without holding up other threads."""
     if data.isascii():
         return True
     offsets = pa.py_buffer(array("i", [0, len(data)]))

@@ -1,7 +1,7 @@
-"""Executes COPY FROM: several blocks of a file are parsed and written while the next ones are read::
+"""Executes COPY FROM: several chunks of a file are parsed and written while the next ones are read::
 
-    file ──read (thread)──► block ──parse, complete (thread)──► rows ──► shards (threads) ──► fsync
-             one at a time            COPY_BLOCKS_AHEAD blocks at a time
+    file ──read (thread)──► chunk ──parse, complete (thread)──► rows ──► shards (threads) ──► fsync
+             one at a time            COPY_CHUNKS_AHEAD chunks at a time
 
 Rows that fail do not fail the statement: they are counted by message, with line numbers, and without RETURN SUMMARY a warning
 tells how many there are and why the first one failed. But a file that cannot be read, or not to its end, and a statement that
@@ -21,9 +21,9 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, CrateError, JobKilled
 from cratepy.execution.results import Result
-from cratepy.execution.writes.blocks import BlockOutcome, BlockWriter
-from cratepy.execution.writes.copy_blocks import Block, read_blocks
+from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
 from cratepy.execution.writes.copy_cells import read_texts
+from cratepy.execution.writes.copy_chunks import Chunk, read_chunks
 from cratepy.execution.writes.copy_csv import CsvMemory, parse_csv
 from cratepy.execution.writes.copy_files import SourceFile, find_files
 from cratepy.execution.writes.copy_header import table_names
@@ -94,7 +94,7 @@ class Copier:
 
 
 class _CopyRun:
-    """One COPY FROM: what stays the same for all its blocks."""
+    """One COPY FROM: what stays the same for all its chunks."""
 
     def __init__(
         self,
@@ -129,7 +129,7 @@ class _CopyRun:
         return definition_of(self._cluster, self._plan.table_uuid, self._plan.table)
 
     def _look_at(self, layout: TableLayout) -> None:
-        """Parse for this version of the table from now on; blocks that are being parsed have the one before."""
+        """Parse for this version of the table from now on; chunks that are being parsed have the one before."""
         self._layout = layout
         self._wanted = self._plan.targets or tuple(column.name for column in layout.columns)
         computed = self._generated | self._defaults.keys()
@@ -137,31 +137,31 @@ class _CopyRun:
         self._json = json_memory(self._wanted, layout, needs_absent=needs_absent)
 
     async def copy_file(self, file: SourceFile) -> None:
-        """All blocks of one file; its summary is in the progress afterwards."""
+        """All chunks of one file; its summary is in the progress afterwards."""
         summary = FileSummary(file.uri)
         self._progress.files.append(summary)
         self._progress.file = file.uri
         if file.error is not None:
             summary.fail(file.error)
             return
-        blocks = read_blocks(file, self._options)
-        gate = trio.Semaphore(limits.COPY_BLOCKS_AHEAD)
+        chunks = read_chunks(file, self._options)
+        gate = trio.Semaphore(limits.COPY_CHUNKS_AHEAD)
         failures: list[CrateError] = []
         start_bytes = self._progress.bytes_done
         async with trio.open_nursery() as nursery:
             while not failures:
                 await gate.acquire()
                 try:
-                    block = await trio.to_thread.run_sync(next, blocks, None, limiter=self._threads)
-                    if block is not None and isinstance(block.data, pa.RecordBatch) and self._unknown == "added":
-                        await self._add_columns(block.data.schema)
+                    chunk = await trio.to_thread.run_sync(next, chunks, None, limiter=self._threads)
+                    if chunk is not None and isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
+                        await self._add_columns(chunk.data.schema)
                 except CrateError as error:
                     summary.break_off(error)
                     break
-                if block is None:
+                if chunk is None:
                     break
-                self._progress.bytes_done = start_bytes + block.bytes_done
-                nursery.start_soon(self._copy_block, file, block, summary, gate, failures)
+                self._progress.bytes_done = start_bytes + chunk.bytes_done
+                nursery.start_soon(self._copy_chunk, file, chunk, summary, gate, failures)
         if failures:
             raise failures[0]
 
@@ -178,16 +178,16 @@ class _CopyRun:
         if added:
             self._look_at(make_layout(await grow(self._cluster, definition, added)))
 
-    async def _copy_block(
-        self, file: SourceFile, block: Block, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]
+    async def _copy_chunk(
+        self, file: SourceFile, chunk: Chunk, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]
     ) -> None:
         try:
             if self._unknown == "added":
-                # Once the first block has added its columns the next ones are parsed the fast way.
+                # Once the first chunk has added its columns the next ones are parsed the fast way.
                 newest = self._newest()
                 if newest.version != self._layout.definition.version:
                     self._look_at(make_layout(newest))
-            parse = partial(self._parse, block, self._layout, self._wanted, self._json)
+            parse = partial(self._parse, chunk, self._layout, self._wanted, self._json)
             parsed = await trio.to_thread.run_sync(parse, limiter=self._threads)
             self._progress.doubts |= parsed.doubts
             for part in _in_parts(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
@@ -197,17 +197,17 @@ class _CopyRun:
         finally:
             gate.release()
 
-    def _parse(self, block: Block, layout: TableLayout, wanted: tuple[str, ...], memory: JsonMemory) -> ParsedBlock:
+    def _parse(self, chunk: Chunk, layout: TableLayout, wanted: tuple[str, ...], memory: JsonMemory) -> ParsedBlock:
         """On a worker thread."""
-        if not isinstance(block.data, bytes):
-            parsed = parse_parquet(block.data, wanted, layout, block.first_line, unknown=self._unknown)
-        elif block.header is not None:
-            names = table_names(block.header.names, layout.position_by_name) or self._positional
+        if not isinstance(chunk.data, bytes):
+            parsed = parse_parquet(chunk.data, wanted, layout, chunk.first_line, unknown=self._unknown)
+        elif chunk.header is not None:
+            names = table_names(chunk.header.names, layout.position_by_name) or self._positional
             if self._unknown == "added":
                 wanted = (*wanted, *(name for name in names if name and name not in wanted))
-            parsed = parse_csv(block, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
+            parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
         else:
-            parsed = parse_json(block, wanted, layout, memory, unknown=self._unknown)
+            parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
         read_texts(parsed, layout, self._options)
         return parsed
 

@@ -1,6 +1,6 @@
-"""Blocks of JSON files to columns of a table: a line an object.
+"""Chunks of JSON files to columns of a table: a line an object.
 
-In: a block of whole lines. Out: a :class:`~cratepy.execution.writes.copy_parse.ParsedBlock`. Three ways, each ten times as fast as
+In: a chunk of whole lines. Out: a :class:`~cratepy.execution.writes.copy_parse.ParsedBlock`. Three ways, each ten times as fast as
 the next one: Arrow's reader with the columns' types; a decoder that knows the columns' names; line by line, so that errors have
 line numbers. The last one also takes lists of objects, on a line or with a line for each of their objects, because that is what
 programs write that know only one kind of JSON.
@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.json as pajson
 
 from cratepy.errors import BadCopyFileFormat, CrateError
-from cratepy.execution.writes.copy_blocks import Block
+from cratepy.execution.writes.copy_chunks import Chunk
 from cratepy.execution.writes.copy_encodings import as_text, count_pairs, is_utf8, line_ends, unreadable
 from cratepy.execution.writes.copy_parse import PARSED_KINDS, ParsedBlock, UnknownNames, check_new_columns, of_type
 from cratepy.execution.writes.layout import TableLayout
@@ -71,16 +71,16 @@ def _arrow_json(data: bytes, schema: pa.Schema) -> pa.Table | None:
 
 
 def parse_json(
-    block: Block, wanted: Sequence[str], layout: TableLayout, memory: JsonMemory, *, unknown: UnknownNames
+    chunk: Chunk, wanted: Sequence[str], layout: TableLayout, memory: JsonMemory, *, unknown: UnknownNames
 ) -> ParsedBlock:
-    """A block of lines with one object each."""
-    data, first_line = block.data, block.first_line
+    """A chunk of lines with one object each."""
+    data, first_line = chunk.data, chunk.first_line
     assert isinstance(data, bytes)
     if b"\r" in data and data.count(b"\r") != count_pairs(data, b"\r\n"):
         # No string of JSON holds a line end.
         data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
     if not is_utf8(data):
-        return _parse_any_json(data, wanted, layout, block, unknown=unknown)
+        return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     lines = line_ends(data) + (not data.endswith(b"\n"))
     # Each line has to begin an object: Arrow takes a null for a row, and ends the process if it is the first one.
     begin_objects = data.startswith(b"{") and count_pairs(data, b"\n{") == lines - 1
@@ -90,7 +90,7 @@ def parse_json(
             memory.schemas = [schema]
             columns = [of_type(table.column(name), layout.column(name).type) for name in wanted]
             return ParsedBlock(lines, tuple(wanted), columns, lambda row: first_line + row)
-    return _parse_objects(data, lines, wanted, layout, block, memory.decoder, unknown=unknown)
+    return _parse_objects(data, lines, wanted, layout, chunk, memory.decoder, unknown=unknown)
 
 
 def _parse_objects(
@@ -98,7 +98,7 @@ def _parse_objects(
     lines: int,
     wanted: Sequence[str],
     layout: TableLayout,
-    block: Block,
+    chunk: Chunk,
     decoder: msgspec.json.Decoder[Any],
     *,
     unknown: UnknownNames,
@@ -107,10 +107,10 @@ def _parse_objects(
     try:
         rows = decoder.decode_lines(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return _parse_any_json(data, wanted, layout, block, unknown=unknown)
+        return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     if len(rows) != lines:
         # Blank lines: rows are not lines.
-        return _parse_any_json(data, wanted, layout, block, unknown=unknown)
+        return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     # One column at a time: thirty thousand tuples would keep the garbage collector busier than the parser.
     columns: list[list[Any] | pa.Array] = [list(map(attrgetter(f"f{i}"), rows)) for i in range(len(wanted))]
     absent: dict[str, list[int]] = {}
@@ -121,17 +121,17 @@ def _parse_objects(
             absent[name] = missing
             for row in missing:
                 values[row] = None
-    return ParsedBlock(len(rows), tuple(wanted), columns, lambda row: block.first_line + row, {}, absent)
+    return ParsedBlock(len(rows), tuple(wanted), columns, lambda row: chunk.first_line + row, {}, absent)
 
 
 def _parse_any_json(
-    data: bytes, wanted: Sequence[str], layout: TableLayout, block: Block, *, unknown: UnknownNames
+    data: bytes, wanted: Sequence[str], layout: TableLayout, chunk: Chunk, *, unknown: UnknownNames
 ) -> ParsedBlock:
     """Line by line: some line is no object, or names other columns, or is blank."""
     errors: dict[int, CrateError] = {}
     rows: list[dict[str, Any]] = []
     lines: list[int] = []
-    for line, record in _json_by_line(data, block):
+    for line, record in _json_by_line(data, chunk):
         if isinstance(record, CrateError):
             errors[len(rows)] = record
         lines.append(line)
@@ -161,11 +161,11 @@ def _parse_any_json(
     return ParsedBlock(len(rows), wanted, columns, lines.__getitem__, errors, absent)
 
 
-def _json_by_line(data: bytes, block: Block) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
+def _json_by_line(data: bytes, chunk: Chunk) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
     """Each object with its line, or why the line has none. Blank lines have none either, and that is no error."""
     no_text: CrateError | None = None
     start = 0
-    for line, text in enumerate(data.split(b"\n"), block.first_line):
+    for line, text in enumerate(data.split(b"\n"), chunk.first_line):
         next_start = start + len(text) + 1
         try:
             found = _objects_of(text)
@@ -175,7 +175,7 @@ def _json_by_line(data: bytes, block: Block) -> Iterator[tuple[int, dict[str, An
             yield line, BadCopyFileFormat("JSON parser error: the values are nested too deeply")
         except UnicodeDecodeError:
             if no_text is None:
-                no_text = unreadable(as_text(data[start:]), line, block.encoding)
+                no_text = unreadable(as_text(data[start:]), line, chunk.encoding)
             yield line, no_text
         else:
             for record in found:

@@ -1,9 +1,9 @@
 """Where the records of a CSV text begin and end, and their cells.
 
 In: text of a CSV file from the beginning of a record. Out: the place behind the last whole record, or its records with their
-lines. A record may hold line breaks in quotes, so a block cannot simply end at a line. Two ways lead there:
+lines. A record may hold line breaks in quotes, so a chunk cannot simply end at a line. Two ways lead there:
 
-* :func:`csv_cut` looks at all quotes of a block at once. In a regular text (RFC 4180) they open a cell, double each other or
+* :func:`csv_cut` looks at all quotes of a chunk at once. In a regular text (RFC 4180) they open a cell, double each other or
   close a cell, so every other one opens, and no state has to be kept from byte to byte.
 * :func:`records` reads one record after the other, and takes what people write besides: ``5" pipe`` without quotes around it,
   blanks around quoted cells. A quote that opens and never closes as it should costs its line only, not what follows it.
@@ -42,7 +42,7 @@ class Record:
     is_blank: bool = False
 
 
-# --- blocks ----------------------------------------------------------------------------------------------------------
+# --- chunks ----------------------------------------------------------------------------------------------------------
 
 
 def last_line_end(data: bytes, end: int | None = None) -> int:

@@ -25,7 +25,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, UnnestedArrays, unnested_arrays
 from cratepy.execution.writes.begun import BegunWrite, run_at_once
-from cratepy.execution.writes.blocks import (
+from cratepy.execution.writes.block_writer import (
     DUPLICATE_WORDS,
     BlockOutcome,
     BlockWriter,

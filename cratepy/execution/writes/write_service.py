@@ -5,7 +5,7 @@ or one BulkItem per parameter row; everything told as written is durable. This m
 flow of a write::
 
     inserts, changes, copy_from    what the statement means, what to do with rows that fail
-      blocks, updater              rows completed by the write program (program, steps), the optimistic loop
+      block_writer, updater        rows completed by the write program (program, steps), the optimistic loop
         router, attempts           rows to shards to primaries; stale routing, repeats
           primary, remote          the shard's write, group commit; those of other nodes, each once
 
@@ -40,7 +40,7 @@ from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.writes.begun import BegunWrite
-from cratepy.execution.writes.blocks import BlockWriter
+from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.changes import Changer
 from cratepy.execution.writes.copy_progress import CopyProgress
 from cratepy.execution.writes.inserts import Inserter, RunQuery

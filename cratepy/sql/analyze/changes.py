@@ -8,7 +8,7 @@ from cratepy.errors import (
     SQLParseError,
     VersioningValidation,
 )
-from cratepy.model.expressions import Call, Cast, Column, Expression
+from cratepy.model.expressions import Call, Cast, Column, Expression, conjuncts
 from cratepy.model.relations import Filter, Item, OutputColumn, Project
 from cratepy.model.schema import TableDefinition
 from cratepy.model.subcolumns import split_path
@@ -146,7 +146,7 @@ def _expects_version(where: Expression | None) -> bool:
             "concurrency control"
         )
     pinned: set[str] = set()
-    for part in _conjuncts(where):
+    for part in conjuncts(where):
         if isinstance(part, Call) and part.function == "op_=":
             for side, other in (part.arguments, part.arguments[::-1]):
                 if not column_ids(other):
@@ -155,12 +155,6 @@ def _expects_version(where: Expression | None) -> bool:
     if pinned != wanted:
         raise VersioningValidation(VERSION_USAGE if "_version" in named else SEQ_NO_USAGE)
     return True
-
-
-def _conjuncts(condition: Expression) -> list[Expression]:
-    if isinstance(condition, Call) and condition.function == "op_and":
-        return [part for argument in condition.arguments for part in _conjuncts(argument)]
-    return [condition]
 
 
 def _bare(expression: Expression) -> str:

@@ -3,7 +3,7 @@
 Every name becomes a column, every operator and call one overload of ``functions``, every implicit cast is written out.
 What an expression needs beside its value is collected on the analyzer: subqueries (to become Apply operators beneath the
 one that uses them) and set-returning calls (to become a ProjectSet). Aggregates and window functions stay in the
-expression; the query block takes them out. Calls are in ``analyze.calls``, subqueries in ``analyze.subqueries``.
+expression; the SELECT takes them out. Calls are in ``analyze.calls``, subqueries in ``analyze.subqueries``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Queries: SELECT, VALUES, set operations, WITH; a syntax tree in, a relation and its columns out.
 
-A SELECT is a block (``analyze.blocks``); this module does what stands around blocks: names of WITH, set operations with
+A single SELECT is in ``analyze.selects``; this module does what stands around them: names of WITH, set operations with
 their common types, recursion, ORDER BY over a set operation, LIMIT and OFFSET.
 """
 
@@ -50,7 +50,7 @@ def analyze_query(
     names = _bind_with(query, with_names, parent)
     body = query.body
     if isinstance(body, tree.Select):
-        from cratepy.sql.analyze.blocks import analyze_select  # blocks hold subqueries and queries hold blocks
+        from cratepy.sql.analyze.selects import analyze_select  # each holds the other
 
         result = analyze_select(context, body, query.order_by, parent=parent, with_names=names)
     else:

@@ -1,6 +1,6 @@
 """FROM: tables, views, names of WITH, subqueries, functions and joins become sources of a scope and a relation.
 
-The relation is made after all expressions of the block are analyzed (:func:`FromClause.relation`), because only then it
+The relation is made after all expressions of the SELECT are analyzed (:func:`FromClause.relation`), because only then it
 is known which columns the scans have to read.
 """
 

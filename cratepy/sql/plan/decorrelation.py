@@ -12,13 +12,12 @@ from collections.abc import Sequence
 
 import msgspec
 
-from cratepy.model.expressions import Call, Column, Expression, Literal, OuterColumn
+from cratepy.model.expressions import Call, Column, Expression, Literal, OuterColumn, conjuncts
 from cratepy.model.relations import Filter, Item, Join, Limit, Project, Relation, Sort
 from cratepy.records import dataclass
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
-    conjuncts,
     nodes,
     outer_columns_of,
     outer_references,

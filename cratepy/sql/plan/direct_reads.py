@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, InList, Literal
+from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, InList, Literal, conjuncts, disjuncts
 from cratepy.model.relations import (
     Aggregation,
     Item,
@@ -46,8 +46,6 @@ from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
-    conjuncts,
-    disjuncts,
     expressions_of,
     is_constant,
     map_keys,

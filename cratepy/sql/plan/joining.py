@@ -14,10 +14,10 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.expressions import Call, Column, Expression
+from cratepy.model.expressions import Call, Column, Expression, conjuncts
 from cratepy.model.relations import Item, Join
 from cratepy.sql.plan.fragments import Fragment, Partitioning, Workshop, computed, is_partitionable, merged_shards
-from cratepy.sql.plan.walk import columns_of, conjuncts, output_ids
+from cratepy.sql.plan.walk import columns_of, output_ids
 
 REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
 REPLICABLE_LEFT: Final = frozenset({"inner", "cross", "right"})

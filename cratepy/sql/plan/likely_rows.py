@@ -11,10 +11,10 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from cratepy.model.expressions import Call, Cast, Column, Expression, InList
+from cratepy.model.expressions import Call, Cast, Column, Expression, InList, conjuncts, disjuncts
 from cratepy.model.relations import Aggregation, Filter, Join, Limit, Project, Relation, Scan, Sort
 from cratepy.sql.plan.estimates import Estimates
-from cratepy.sql.plan.walk import columns_of, conjuncts, disjuncts
+from cratepy.sql.plan.walk import columns_of
 
 #: Share of the rows that have a certain value in a column that is no key.
 SHARE_OF_VALUE: Final = 0.1

@@ -31,6 +31,7 @@ from cratepy.model.expressions import (
     Expression,
     Literal,
     SubqueryValue,
+    conjuncts,
 )
 from cratepy.model.relations import (
     Aggregation,
@@ -54,7 +55,6 @@ from cratepy.sql.plan.volatility import gives_same_rows_again
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
-    conjuncts,
     map_relations,
     operators,
     outer_references,

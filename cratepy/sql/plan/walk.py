@@ -15,7 +15,6 @@ import msgspec
 
 from cratepy.model.expressions import (
     FALSE,
-    TRUE,
     Aggregate,
     Branch,
     Call,
@@ -30,6 +29,7 @@ from cratepy.model.expressions import (
     SortKey,
     SubqueryValue,
     Window,
+    operands,
 )
 from cratepy.model.relations import (
     Aggregation,
@@ -198,29 +198,6 @@ def is_constant(expression: Expression) -> bool:
     )
 
 
-def conjuncts(predicate: Expression | None) -> list[Expression]:
-    """The predicates joined by AND, in order; none for a missing or TRUE predicate."""
-    return [] if predicate is None else [part for part in _terms(predicate, "op_and") if part != TRUE]
-
-
-def disjuncts(predicate: Expression) -> list[Expression]:
-    """The predicates joined by OR, in order."""
-    return _terms(predicate, "op_or")
-
-
-def _terms(expression: Expression, function: str) -> list[Expression]:
-    """The operands of a chain of one operator; without recursion, because chains are as long as clients write them."""
-    found: list[Expression] = []
-    waiting = [expression]
-    while waiting:
-        node = waiting.pop()
-        if isinstance(node, Call) and node.function == function:
-            waiting.extend(reversed(node.arguments))
-        else:
-            found.append(node)
-    return found
-
-
 def conjunction(predicates: Sequence[Expression]) -> Expression | None:
     """The predicates joined by AND, each only once unless they are very many; None if there is none."""
     different: list[Expression] = []
@@ -249,7 +226,7 @@ def _chain(function: str, terms: Sequence[Expression]) -> Expression:
 def with_short_chains(expression: Expression) -> Expression:
     """The expression with long chains of AND and OR as balanced trees; itself if there is none."""
     if isinstance(expression, Call) and expression.function in ("op_and", "op_or"):
-        terms = _terms(expression, expression.function)
+        terms = operands(expression, expression.function)
         if len(terms) > _CHAIN_MAX:
             return _chain(expression.function, [with_short_chains(term) for term in terms])
     return map_parts(expression, with_short_chains)

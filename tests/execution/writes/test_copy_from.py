@@ -113,7 +113,7 @@ def test_bad_json_lines_are_told_by_line(tmp_path: Path) -> None:
 
 def test_the_first_bad_line_is_told_without_a_summary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Blocks end in any order, but the first line is the first."""
-    monkeypatch.setattr(limits, "COPY_BLOCK_BYTES", 64)
+    monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 64)
 
     async def main() -> None:
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
@@ -210,7 +210,7 @@ def test_csv_times_may_be_milliseconds(tmp_path: Path, texts: list[str], expecte
 
 
 def test_csv_with_lines_in_quotes_is_cut_between_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "COPY_BLOCK_BYTES", 16)
+    monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 16)
 
     async def main() -> None:
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
@@ -366,7 +366,7 @@ def test_constraints_defaults_and_generated_columns_hold(tmp_path: Path) -> None
 
 
 def test_many_blocks_overlap_and_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "COPY_BLOCK_BYTES", 4_096)
+    monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 4_096)
     definition = table((ID, column(2, "t", TEXT), column(3, "d", DOUBLE), column(4, "b", BIGINT)), shards=2)
 
     async def main() -> None:

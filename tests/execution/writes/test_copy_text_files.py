@@ -106,7 +106,7 @@ def test_what_cannot_be_read_is_named_and_the_rest_is_loaded(
 def test_a_quote_that_never_closes_takes_its_line_only_in_long_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "COPY_BLOCK_BYTES", 64)
+    monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 64)
     monkeypatch.setattr(limits, "COPY_LINE_BYTES_MAX", 512)
     lines = [f"{i},name {i},{i}" for i in range(300)]
     lines[10] = '10,"open,10'

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import sys
 
-from cratepy.model.expressions import TRUE, Expression, InList, OuterColumn
+from cratepy.model.expressions import TRUE, Expression, InList, OuterColumn, conjuncts, disjuncts
 from cratepy.model.plan import key_read
 from cratepy.model.relations import Apply
 from cratepy.model.types import INTEGER
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
-    conjuncts,
-    disjuncts,
     outer_references,
     substitute,
     transform,

@@ -13,7 +13,17 @@ from typing import Final
 import msgspec
 
 from cratepy.functions.failing import may_fail
-from cratepy.model.expressions import TRUE, Call, Cast, Column, Expression, InList, Literal, Window
+from cratepy.model.expressions import (
+    TRUE,
+    Call,
+    Cast,
+    Column,
+    Expression,
+    InList,
+    Literal,
+    Window,
+    conjuncts,
+)
 from cratepy.model.relations import (
     Aggregation,
     Apply,
@@ -36,7 +46,6 @@ from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
-    conjuncts,
     is_constant,
     is_false,
     outer_columns_of,

@@ -16,13 +16,13 @@ from itertools import islice
 
 from cratepy import limits
 from cratepy.functions.failing import may_fail
-from cratepy.model.expressions import Call, Expression
+from cratepy.model.expressions import Call, Expression, conjuncts
 from cratepy.model.relations import Join, Relation, children, output_columns
 from cratepy.records import dataclass
 from cratepy.sql.plan.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.likely_rows import SHARE_OF_CONDITION, likely_rows, share_of_equal
 from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, conjunction, conjuncts, output_ids, with_children, with_output
+from cratepy.sql.plan.walk import columns_of, conjunction, output_ids, with_children, with_output
 
 Members = frozenset[int]
 

@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from cratepy.model.expressions import Column, Expression, SortKey
+from cratepy.model.expressions import Column, Expression, SortKey, conjuncts, disjuncts
 from cratepy.model.relations import BestRows, Limit, Relation, Scan, Sort
 from cratepy.sql.plan.rules.limits import rows_wanted
-from cratepy.sql.plan.walk import conjunction, conjuncts, disjuncts, map_relations
+from cratepy.sql.plan.walk import conjunction, map_relations
 
 SCORE = "_score"
 

@@ -21,7 +21,7 @@ from cratepy.execution.snapshots.making import SnapshotMaker
 from cratepy.execution.snapshots.places import RepositoryPlaces
 from cratepy.execution.snapshots.restoring import RestoreWatcher, ShardFetcher
 from cratepy.execution.snapshots.sending import ShardSender
-from cratepy.execution.snapshots.statements import SnapshotStatements
+from cratepy.execution.snapshots.snapshot_statements import SnapshotStatements
 from cratepy.execution.snapshots.verification import Verifier
 from cratepy.model.plan import CreateSnapshotPlan, DropSnapshotPlan, PutRepositoryPlan, RestoreSnapshotPlan
 from cratepy.storage.repository.layout import SnapshotHead

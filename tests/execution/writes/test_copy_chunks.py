@@ -1,7 +1,7 @@
-"""Where a file is cut into blocks changes nothing: rows, errors and lines are the same for blocks of any size.
+"""Where a file is cut into chunks changes nothing: rows, errors and lines are the same for chunks of any size.
 
 The files are ordinary ones with a few bytes inserted, removed or repeated, because quotes, line ends and cut characters are
-what goes wrong at the edge of a block.
+what goes wrong at the edge of a chunk.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from hypothesis import strategies as st
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.writes import copy_blocks, copy_header
-from cratepy.execution.writes.copy_blocks import read_blocks
+from cratepy.execution.writes import copy_chunks, copy_header
 from cratepy.execution.writes.copy_cells import read_texts
+from cratepy.execution.writes.copy_chunks import read_chunks
 from cratepy.execution.writes.copy_csv import CsvMemory, parse_csv
 from cratepy.execution.writes.copy_files import find_files
 from cratepy.execution.writes.copy_header import table_names
@@ -56,20 +56,20 @@ def changed(data: bytes, changes: list[tuple[int, bytes | int]]) -> bytes:
     return data
 
 
-def rows_of(path: str, options: dict[str, Any], block_bytes: int) -> list[tuple[Any, ...]]:
+def rows_of(path: str, options: dict[str, Any], chunk_bytes: int) -> list[tuple[Any, ...]]:
     """Each row with its line and values, or what is wrong with it or with the file."""
     checked = copy_options(options, None)
     (file,) = find_files([path], checked)
     found: list[tuple[Any, ...]] = []
     csv, json = CsvMemory(), json_memory(NAMES, LAYOUT, needs_absent=False)
-    with patch.object(limits, "COPY_BLOCK_BYTES", block_bytes):
+    with patch.object(limits, "COPY_CHUNK_BYTES", chunk_bytes):
         try:
-            for block in read_blocks(file, checked):
-                if block.header is None:
-                    parsed = parse_json(block, NAMES, LAYOUT, json, unknown="refused")
+            for chunk in read_chunks(file, checked):
+                if chunk.header is None:
+                    parsed = parse_json(chunk, NAMES, LAYOUT, json, unknown="refused")
                 else:
-                    names = table_names(block.header.names, NAMES) or NAMES
-                    parsed = parse_csv(block, names, NAMES, LAYOUT, checked, csv, unknown="refused")
+                    names = table_names(chunk.header.names, NAMES) or NAMES
+                    parsed = parse_csv(chunk, names, NAMES, LAYOUT, checked, csv, unknown="refused")
                 read_texts(parsed, LAYOUT, checked)
                 columns = [each.to_pylist() if isinstance(each, pa.Array) else each for each in parsed.columns]
                 for row in range(parsed.count):
@@ -92,12 +92,12 @@ def plain(message: str) -> str:
 
 @pytest.mark.parametrize(("text", "ending"), [(CSV[0], "csv"), (CSV[1], "csv"), (JSON, "json")])
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(times=st.sampled_from([1, 3]), changes=CHANGES, block_bytes=st.sampled_from([1, 7, 50, 200]))
-def test_blocks_of_any_size_give_the_same_rows(
-    tmp_path: Path, text: str, ending: str, times: int, changes: list[tuple[int, bytes | int]], block_bytes: int
+@given(times=st.sampled_from([1, 3]), changes=CHANGES, chunk_bytes=st.sampled_from([1, 7, 50, 200]))
+def test_chunks_of_any_size_give_the_same_rows(
+    tmp_path: Path, text: str, ending: str, times: int, changes: list[tuple[int, bytes | int]], chunk_bytes: int
 ) -> None:
     path = tmp_path / f"changed.{ending}"
     path.write_bytes(changed(text.encode() * times, changes))
-    with patch.object(copy_header, "HEADER_BYTES", 100), patch.object(copy_blocks, "HEADER_BYTES", 100):
+    with patch.object(copy_header, "HEADER_BYTES", 100), patch.object(copy_chunks, "HEADER_BYTES", 100):
         for options in ({}, {"encoding": "latin1"}, {"empty_string_as_null": True}):
-            assert rows_of(str(path), options, block_bytes) == rows_of(str(path), options, 4 * 1024 * 1024)
+            assert rows_of(str(path), options, chunk_bytes) == rows_of(str(path), options, 4 * 1024 * 1024)

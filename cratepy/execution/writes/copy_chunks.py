@@ -1,9 +1,9 @@
-"""The contents of a file for COPY FROM: blocks of whole lines (or Parquet batches), unpacked and in UTF-8.
+"""The contents of a file for COPY FROM: chunks of whole lines (or Parquet batches), unpacked and in UTF-8.
 
-In: a :class:`~cratepy.execution.writes.copy_files.SourceFile`. Out: an iterator of bounded blocks, to be read on a worker
+In: a :class:`~cratepy.execution.writes.copy_files.SourceFile`. Out: an iterator of bounded chunks, to be read on a worker
 thread::
 
-    bytes ──gzip, if they begin so──► ──encoding──► ──skip, header (CSV)──► blocks that end where a record ends
+    bytes ──gzip, if they begin so──► ──encoding──► ──skip, header (CSV)──► chunks that end where a record ends
 
 A file that breaks off gives what is whole, and then raises.
 """
@@ -47,12 +47,12 @@ _NO_JSON_LINES: Final = re.compile(rb"\s*(?:\[\s*)?\{[ \t]*[\r\n]")
 
 
 @dataclass(frozen=True, slots=True)
-class Block:
+class Chunk:
     """Whole records of a file: lines from ``first_line`` (counted from 1), or a batch of a Parquet file."""
 
     data: bytes | pa.RecordBatch
     first_line: int
-    #: How far into the file this block reaches, in bytes on disk.
+    #: How far into the file this chunk reaches, in bytes on disk.
     bytes_done: int
     encoding: Encoding = Encoding()
     #: Of a CSV file.
@@ -61,14 +61,14 @@ class Block:
     is_regular: bool = True
 
 
-def read_blocks(file: SourceFile, options: CopyOptions) -> Iterator[Block]:
-    """The blocks of a file, each read when asked for. Raises BadCopyFileFormat if the file turns out to be unreadable."""
+def read_chunks(file: SourceFile, options: CopyOptions) -> Iterator[Chunk]:
+    """The chunks of a file, each read when asked for. Raises BadCopyFileFormat if the file turns out to be unreadable."""
     try:
         if file.format == "parquet":
-            yield from _parquet_blocks(file, options)
+            yield from _parquet_chunks(file, options)
         else:
             with open(file.path, "rb") as raw:
-                yield from _text_blocks(file, options, raw)
+                yield from _text_chunks(file, options, raw)
     except (OSError, pa.ArrowException) as error:
         # Arrow's own errors of reading have no number of the system.
         if isinstance(error, OSError) and error.errno is not None:
@@ -76,7 +76,7 @@ def read_blocks(file: SourceFile, options: CopyOptions) -> Iterator[Block]:
         raise BadCopyFileFormat(str(error)) from error
 
 
-def _parquet_blocks(file: SourceFile, options: CopyOptions) -> Iterator[Block]:
+def _parquet_chunks(file: SourceFile, options: CopyOptions) -> Iterator[Chunk]:
     # Ten megabytes of code that only nodes need that read such files.
     from pyarrow import parquet as pq
 
@@ -88,13 +88,13 @@ def _parquet_blocks(file: SourceFile, options: CopyOptions) -> Iterator[Block]:
         done, total = 0, max(1, parquet.metadata.num_rows)
         for batch in parquet.iter_batches(batch_size=options.bulk_rows):
             first, done = done, done + batch.num_rows
-            yield Block(batch, first + 1, file.size_bytes * done // total)
+            yield Chunk(batch, first + 1, file.size_bytes * done // total)
 
 
 # --- text ------------------------------------------------------------------------------------------------------------
 
 
-def _text_blocks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iterator[Block]:
+def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iterator[Chunk]:
     packed = _unpacked(raw, options)
     first = next(packed, b"")
     encoding = encoding_of(first, options.encoding)
@@ -105,7 +105,7 @@ def _text_blocks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
         has_header=options.has_header,
         skip_lines=options.skip_lines if file.format == "csv" else 0,
     )
-    cut = text.csv_blocks if file.format == "csv" else text.line_blocks
+    cut = text.csv_chunks if file.format == "csv" else text.line_chunks
     try:
         for piece in _gathered(as_utf8(chain((first,), packed), encoding)):
             text.rest += piece
@@ -122,7 +122,7 @@ def _text_blocks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
 
 @dataclass(slots=True, kw_only=True)
 class _Text:
-    """Text that was read and is in no block yet."""
+    """Text that was read and is in no chunk yet."""
 
     raw: IO[bytes]
     encoding: Encoding
@@ -138,8 +138,8 @@ class _Text:
     line: int = 1
     header: Header | None = None
 
-    def line_blocks(self) -> Iterator[Block]:
-        """Blocks that end at a line end."""
+    def line_chunks(self) -> Iterator[Chunk]:
+        """Chunks that end at a line end."""
         if self.line == 1 and _NO_JSON_LINES.match(self.rest):
             raise BadCopyFileFormat(
                 "an object goes over several lines; each has to be a line of its own, as jq -c '.[]' writes them"
@@ -150,8 +150,8 @@ class _Text:
         elif len(self.rest) > limits.COPY_LINE_BYTES_MAX:
             raise BadCopyFileFormat(f"a line is longer than {limits.COPY_LINE_BYTES_MAX} bytes")
 
-    def csv_blocks(self) -> Iterator[Block]:
-        """Blocks that end where a record ends; the first lines are the header."""
+    def csv_chunks(self) -> Iterator[Chunk]:
+        """Chunks that end where a record ends; the first lines are the header."""
         if not self._is_begun():
             return
         assert self.header is not None
@@ -169,7 +169,7 @@ class _Text:
                 yield self._take(misquoted_end(self.rest, delimiter), is_regular=False)
             else:
                 return
-            size = limits.COPY_BLOCK_BYTES
+            size = limits.COPY_CHUNK_BYTES
 
     def _is_begun(self) -> bool:
         """Whether the lines above the rows are read."""
@@ -199,11 +199,11 @@ class _Text:
         self.line += passed
         return passed
 
-    def _take(self, end: int, *, is_regular: bool = True) -> Block:
+    def _take(self, end: int, *, is_regular: bool = True) -> Chunk:
         data, self.rest = self.rest[:end], self.rest[end:]
-        block = Block(data, self.line, self.raw.tell(), self.encoding, self.header, is_regular)
+        chunk = Chunk(data, self.line, self.raw.tell(), self.encoding, self.header, is_regular)
         self.line += line_ends(data)
-        return block
+        return chunk
 
 
 def _unpacked(raw: IO[bytes], options: CopyOptions) -> Iterator[bytes]:
@@ -218,7 +218,7 @@ def _unpacked(raw: IO[bytes], options: CopyOptions) -> Iterator[bytes]:
     for mark, what in _OTHERS:
         if start.startswith(mark):
             raise BadCopyFileFormat(f"the file is {what}")
-    while piece := raw.read(limits.COPY_BLOCK_BYTES):
+    while piece := raw.read(limits.COPY_CHUNK_BYTES):
         yield piece
 
 
@@ -244,7 +244,7 @@ class _BreaksOff(BadCopyFileFormat):
 
 
 def _gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """The same in pieces of at least ``COPY_BLOCK_BYTES``, and none between a CR and its LF.
+    """The same in pieces of at least ``COPY_CHUNK_BYTES``, and none between a CR and its LF.
 
     If the pieces break off with an error, what was there before comes first, and then _BreaksOff.
     """
@@ -253,7 +253,7 @@ def _gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
     try:
         for piece in pieces:
             held.append(piece)
-            if sum(map(len, held)) >= limits.COPY_BLOCK_BYTES:
+            if sum(map(len, held)) >= limits.COPY_CHUNK_BYTES:
                 data = b"".join(held) if len(held) > 1 else piece
                 held = [b"\r"] if data.endswith(b"\r") else []
                 yield data[:-1] if held else data

@@ -1,4 +1,4 @@
-"""One SELECT block: from its clauses to a tree of operators.
+"""One SELECT: from its clauses to a tree of operators.
 
 ::
 
@@ -67,7 +67,7 @@ class Output:
 
 
 @dataclass(slots=True)
-class Block:
+class Clauses:
     """What is known of the SELECT while it is put together."""
 
     context: Context
@@ -91,24 +91,24 @@ def analyze_select(
     parent: Scope | None,
     with_names: dict[str, WithBinding],
 ) -> Result:
-    """The block as a relation whose output columns are the select list."""
+    """The SELECT as a relation whose output columns are the select list."""
     source = analyze_from(context, select.tables, parent=parent, with_names=with_names)
     windows = _windows(select)
     where = _where(context, source.scope, select)
-    block = Block(context, source)
-    _select_list(block, select, windows)
-    _group_by(block, select)
-    _having(block, select, windows)
-    _order_by(block, order_by, windows)
+    clauses = Clauses(context, source)
+    _select_list(clauses, select, windows)
+    _group_by(clauses, select)
+    _having(clauses, select, windows)
+    _order_by(clauses, order_by, windows)
     # From here on no expression is analyzed any more, so the scans know their columns.
     relation = source.relation()
     if where is not None:
         relation = Filter(with_applies(relation, where[1]), where[0])
-    if block.is_grouped:
-        relation = _aggregated(block, relation)
-    elif block.having is not None:
-        relation = Filter(relation, block.having)
-    return _projected(block, relation, is_distinct=select.is_distinct)
+    if clauses.is_grouped:
+        relation = _aggregated(clauses, relation)
+    elif clauses.having is not None:
+        relation = Filter(relation, clauses.having)
+    return _projected(clauses, relation, is_distinct=select.is_distinct)
 
 
 def _windows(select: tree.Select) -> dict[str, tree.WindowDef]:
@@ -127,126 +127,128 @@ def _where(context: Context, scope: Scope, select: tree.Select) -> tuple[Express
     return a.condition(select.where), a.applies
 
 
-def _select_list(block: Block, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
+def _select_list(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
     a = ExpressionAnalyzer(
-        block.context, block.source.scope, place="the select list", allows=_EVERYTHING, windows=windows
+        clauses.context, clauses.source.scope, place="the select list", allows=_EVERYTHING, windows=windows
     )
     for item in select.items:
         if isinstance(item.expression, tree.Star):
             if not select.tables and not item.expression.qualifier:
                 raise SQLParseError('"SELECT *" requires a FROM clause')
-            for name, column in block.source.scope.star(item.expression.qualifier):
-                block.outputs.append(Output(name, column, None))
+            for name, column in clauses.source.scope.star(item.expression.qualifier):
+                clauses.outputs.append(Output(name, column, None))
             continue
         expression = settled(a.analyze(item.expression))
         name = item.alias if item.alias is not None else output_name(item.expression)
-        block.outputs.append(Output(name, expression, item.expression, item.alias))
-    _collect(block, a)
+        clauses.outputs.append(Output(name, expression, item.expression, item.alias))
+    _collect(clauses, a)
 
 
-def _collect(block: Block, a: ExpressionAnalyzer) -> None:
-    block.applies.extend(a.applies)
-    block.sets.extend(a.sets)
-    block.has_aggregate = block.has_aggregate or a.has_aggregate
-    block.has_window = block.has_window or a.has_window
+def _collect(clauses: Clauses, a: ExpressionAnalyzer) -> None:
+    clauses.applies.extend(a.applies)
+    clauses.sets.extend(a.sets)
+    clauses.has_aggregate = clauses.has_aggregate or a.has_aggregate
+    clauses.has_window = clauses.has_window or a.has_window
 
 
 # --- GROUP BY, HAVING, ORDER BY --------------------------------------------------------------------------------------
 
 
-def _group_by(block: Block, select: tree.Select) -> None:
+def _group_by(clauses: Clauses, select: tree.Select) -> None:
     if select.groups_all:
-        for output in block.outputs:
+        for output in clauses.outputs:
             if not any(isinstance(node, Aggregate | Window) for node in nodes(output.expression)):
-                _add_group_key(block, output.expression, output.name)
-        block.is_grouped = True
+                _add_group_key(clauses, output.expression, output.name)
+        clauses.is_grouped = True
     for node in select.group_by:
-        block.is_grouped = True
-        expression, name = _group_key(block, node)
-        _add_group_key(block, expression, name)
-    block.is_grouped = block.is_grouped or block.has_aggregate
+        clauses.is_grouped = True
+        expression, name = _group_key(clauses, node)
+        _add_group_key(clauses, expression, name)
+    clauses.is_grouped = clauses.is_grouped or clauses.has_aggregate
 
 
-def _add_group_key(block: Block, expression: Expression, name: str) -> None:
+def _add_group_key(clauses: Clauses, expression: Expression, name: str) -> None:
     if any(isinstance(node, Aggregate) for node in nodes(expression)):
         raise GroupingError("Aggregate functions are not allowed in GROUP BY")
     if any(isinstance(node, Window) for node in nodes(expression)):
         raise SQLParseError("Window functions are not allowed in GROUP BY")
-    set_ids = {item.id for item in block.sets}
+    set_ids = {item.id for item in clauses.sets}
     if column_ids(expression) & set_ids:
         raise SQLParseError("Table functions are not allowed in GROUP BY")
-    block.group_keys.append((expression, name))
+    clauses.group_keys.append((expression, name))
 
 
-def _group_key(block: Block, node: tree.Node) -> tuple[Expression, str]:
+def _group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, str]:
     """A group key: ordinal, input column, alias, or any expression, in this order."""
     position = ordinal(node)
     if position is not None:
-        if not 1 <= position <= len(block.outputs):
+        if not 1 <= position <= len(clauses.outputs):
             raise SQLParseError(f"GROUP BY position {position} is not in select list")
-        output = block.outputs[position - 1]
+        output = clauses.outputs[position - 1]
         return output.expression, output.name
-    a = ExpressionAnalyzer(block.context, block.source.scope, place="GROUP BY")
+    a = ExpressionAnalyzer(clauses.context, clauses.source.scope, place="GROUP BY")
     try:
         expression = settled(a.analyze(node))
     except ColumnUnknown:
-        alias = _alias(block, node)
+        alias = _alias(clauses, node)
         if alias is None:
             raise
         return alias.expression, alias.name
-    block.applies.extend(a.applies)
+    clauses.applies.extend(a.applies)
     return expression, output_name(node)
 
 
-def _alias(block: Block, node: tree.Node) -> Output | None:
+def _alias(clauses: Clauses, node: tree.Node) -> Output | None:
     if isinstance(node, tree.Name) and len(node.parts) == 1:
-        for output in block.outputs:
+        for output in clauses.outputs:
             if output.alias == node.parts[0]:
                 return output
     return None
 
 
-def _having(block: Block, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
+def _having(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
     if select.having is None:
         return
     a = ExpressionAnalyzer(
-        block.context, block.source.scope, place="HAVING", allows=frozenset({"aggregate"}), windows=windows
+        clauses.context, clauses.source.scope, place="HAVING", allows=frozenset({"aggregate"}), windows=windows
     )
-    block.having = a.condition(select.having)
-    _collect(block, a)
-    if a.has_aggregate and not block.is_grouped and not block.has_aggregate:
-        block.is_grouped = True
-    block.is_grouped = block.is_grouped or a.has_aggregate
-    if not block.is_grouped:
+    clauses.having = a.condition(select.having)
+    _collect(clauses, a)
+    if a.has_aggregate and not clauses.is_grouped and not clauses.has_aggregate:
+        clauses.is_grouped = True
+    clauses.is_grouped = clauses.is_grouped or a.has_aggregate
+    if not clauses.is_grouped:
         raise SQLParseError("HAVING clause can only be used in GROUP BY or global aggregate queries")
 
 
-def _order_by(block: Block, order_by: tuple[tree.SortItem, ...], windows: dict[str, tree.WindowDef]) -> None:
+def _order_by(clauses: Clauses, order_by: tuple[tree.SortItem, ...], windows: dict[str, tree.WindowDef]) -> None:
     for item in order_by:
         position = ordinal(item.expression)
         if position is not None:
-            if not 1 <= position <= len(block.outputs):
+            if not 1 <= position <= len(clauses.outputs):
                 raise SQLParseError(f"ORDER BY position {position} is not in select list")
-            block.sort.append((block.outputs[position - 1].expression, item))
+            clauses.sort.append((clauses.outputs[position - 1].expression, item))
             continue
-        output = _named_output(block, item.expression)
+        output = _named_output(clauses, item.expression)
         if output is not None:
-            block.sort.append((output.expression, item))
+            clauses.sort.append((output.expression, item))
             continue
-        a = ExpressionAnalyzer(block.context, block.source.scope, place="ORDER BY", allows=_EVERYTHING, windows=windows)
-        block.sort.append((settled(a.analyze(item.expression)), item))
-        _collect(block, a)
+        a = ExpressionAnalyzer(
+            clauses.context, clauses.source.scope, place="ORDER BY", allows=_EVERYTHING, windows=windows
+        )
+        clauses.sort.append((settled(a.analyze(item.expression)), item))
+        _collect(clauses, a)
         if a.has_aggregate:
-            block.is_grouped = True
+            clauses.is_grouped = True
 
 
-def _named_output(block: Block, node: tree.Node) -> Output | None:
+def _named_output(clauses: Clauses, node: tree.Node) -> Output | None:
     """An output column by its name: aliases come before input columns in ORDER BY."""
-    alias = _alias(block, node)
+    alias = _alias(clauses, node)
     if alias is not None:
         return alias
     if isinstance(node, tree.Name) and len(node.parts) == 1:
-        found = [output for output in block.outputs if output.name == node.parts[0] and output.alias is None]
+        found = [output for output in clauses.outputs if output.name == node.parts[0] and output.alias is None]
         if found and all(key_of(output.expression) == key_of(found[0].expression) for output in found):
             return found[0]
     return None
@@ -255,22 +257,22 @@ def _named_output(block: Block, node: tree.Node) -> Output | None:
 # --- aggregation -----------------------------------------------------------------------------------------------------
 
 
-def _aggregated(block: Block, relation: Relation) -> Relation:
+def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
     """Put the Aggregation over the relation and make all later expressions read its columns."""
     keys: list[Item] = []
     key_columns: dict[bytes, Column] = {}
-    for expression, name in block.group_keys:
+    for expression, name in clauses.group_keys:
         encoded = key_of(expression)
         if encoded in key_columns:
             continue
-        key_id = expression.id if isinstance(expression, Column) else block.context.next_id()
+        key_id = expression.id if isinstance(expression, Column) else clauses.context.next_id()
         keys.append(Item(key_id, name, expression))
         key_columns[encoded] = Column(key_id, name, expression.type)
     aggregates: list[Item] = []
     aggregate_columns: dict[bytes, Column] = {}
-    late_ids = {apply.id for apply in block.applies} | {item.id for item in block.sets}
-    plain_keys = {e.id: key_columns[key_of(e)] for e, _ in block.group_keys if isinstance(e, Column)}
-    dependent = _dependent_columns(block, set(plain_keys))
+    late_ids = {apply.id for apply in clauses.applies} | {item.id for item in clauses.sets}
+    plain_keys = {e.id: key_columns[key_of(e)] for e, _ in clauses.group_keys if isinstance(e, Column)}
+    dependent = _dependent_columns(clauses, set(plain_keys))
 
     def keep(column: Column) -> None:
         """Have a column that is the same in all rows of a group; under its own id, for subqueries name it, too."""
@@ -291,7 +293,7 @@ def _aggregated(block: Block, relation: Relation) -> Relation:
             encoded = key_of(expression)
             column = aggregate_columns.get(encoded)
             if column is None:
-                column = Column(block.context.next_id(), _aggregate_name(expression), expression.type)
+                column = Column(clauses.context.next_id(), _aggregate_name(expression), expression.type)
                 aggregate_columns[encoded] = column
                 aggregates.append(Item(column.id, column.name, expression))
             return column
@@ -299,27 +301,27 @@ def _aggregated(block: Block, relation: Relation) -> Relation:
             raise _ungrouped(expression.name)
         return map_parts(expression, replaced)
 
-    for output in block.outputs:
+    for output in clauses.outputs:
         output.expression = replaced(output.expression)
-    block.sort = [(replaced(expression), item) for expression, item in block.sort]
-    block.having = None if block.having is None else replaced(block.having)
-    block.sets = [Item(item.id, item.name, replaced(item.expression)) for item in block.sets]
+    clauses.sort = [(replaced(expression), item) for expression, item in clauses.sort]
+    clauses.having = None if clauses.having is None else replaced(clauses.having)
+    clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
     operands: dict[int, Expression | None] = {}
-    for apply in reversed(block.applies):
+    for apply in reversed(clauses.applies):
         # Operands may bring new aggregates, and these need subqueries beneath them; a subquery's users come after it.
-        if all(one.id != apply.id for one in _split_applies(block, keys, aggregates)[0]):
+        if all(one.id != apply.id for one in _split_applies(clauses, keys, aggregates)[0]):
             operands[apply.id] = None if apply.operand is None else replaced(apply.operand)
-    early, late = _split_applies(block, keys, aggregates)
+    early, late = _split_applies(clauses, keys, aggregates)
     for column_id in sorted(
         {i for apply in late for i in outer_ids(apply.right)} & dependent.keys() - plain_keys.keys()
     ):
         keep(dependent[column_id])
     _check_outer_columns(relation, late, set(plain_keys))
-    block.applies = [replace(apply, operand=operands[apply.id]) for apply in late]
+    clauses.applies = [replace(apply, operand=operands[apply.id]) for apply in late]
     result: Relation = Aggregation(with_applies(relation, early), tuple(keys), tuple(aggregates))
-    if block.having is not None:
-        inside, block.applies = _apart(block.applies, column_ids(block.having))
-        result = Filter(with_applies(result, inside), block.having)
+    if clauses.having is not None:
+        inside, clauses.applies = _apart(clauses.applies, column_ids(clauses.having))
+        result = Filter(with_applies(result, inside), clauses.having)
     return result
 
 
@@ -330,10 +332,10 @@ def _ungrouped(name: str) -> GroupingError:
     )
 
 
-def _dependent_columns(block: Block, grouped: set[int]) -> dict[int, Column]:
+def _dependent_columns(clauses: Clauses, grouped: set[int]) -> dict[int, Column]:
     """The columns of tables whose whole primary key is among the group keys: one row for each group."""
     found: dict[int, Column] = {}
-    for source in block.source.scope.sources:
+    for source in clauses.source.scope.sources:
         if isinstance(source, TableSource) and isinstance(source.definition, TableDefinition):
             key = source.definition.primary_key
             if key and all(name in source.used and source.used[name].id in grouped for name in key):
@@ -357,10 +359,10 @@ def _aggregate_name(aggregate: Aggregate) -> str:
 
 
 def _split_applies(
-    block: Block, keys: list[Item], aggregates: list[Item]
+    clauses: Clauses, keys: list[Item], aggregates: list[Item]
 ) -> tuple[list[PendingApply], list[PendingApply]]:
     """Subqueries used by group keys and inside aggregates go beneath the Aggregation, the others above."""
-    return _apart(block.applies, {i for item in (*keys, *aggregates) for i in column_ids(item.expression)})
+    return _apart(clauses.applies, {i for item in (*keys, *aggregates) for i in column_ids(item.expression)})
 
 
 def _apart(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingApply], list[PendingApply]]:
@@ -375,14 +377,14 @@ def _apart(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingAppl
 # --- windows, sets, projection ---------------------------------------------------------------------------------------
 
 
-def _projected(block: Block, relation: Relation, *, is_distinct: bool) -> Result:
-    relation = _with_windows(block, relation) if block.has_window else with_applies(relation, block.applies)
-    relation = _with_sets(block, relation)
-    context = block.context
+def _projected(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> Result:
+    relation = _with_windows(clauses, relation) if clauses.has_window else with_applies(relation, clauses.applies)
+    relation = _with_sets(clauses, relation)
+    context = clauses.context
     items: list[Item] = []
     taken: set[int] = set()
     by_key: dict[bytes, Column] = {}
-    for output in block.outputs:
+    for output in clauses.outputs:
         expression = output.expression
         item_id = expression.id if isinstance(expression, Column) and expression.id not in taken else context.next_id()
         taken.add(item_id)
@@ -390,10 +392,10 @@ def _projected(block: Block, relation: Relation, *, is_distinct: bool) -> Result
         by_key.setdefault(key_of(expression), Column(item_id, output.name, expression.type))
     columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
     if is_distinct:
-        return _distinct(block, relation, items, columns, by_key)
+        return _distinct(clauses, relation, items, columns, by_key)
     keys: list[SortKey] = []
     hidden: list[Item] = []
-    for expression, written in block.sort:
+    for expression, written in clauses.sort:
         column = by_key.get(key_of(expression))
         if column is None:
             hidden_id = (
@@ -413,7 +415,11 @@ def _projected(block: Block, relation: Relation, *, is_distinct: bool) -> Result
 
 
 def _distinct(
-    block: Block, relation: Relation, items: list[Item], columns: tuple[OutputColumn, ...], by_key: dict[bytes, Column]
+    clauses: Clauses,
+    relation: Relation,
+    items: list[Item],
+    columns: tuple[OutputColumn, ...],
+    by_key: dict[bytes, Column],
 ) -> Result:
     """DISTINCT is an Aggregation by the whole select list; ORDER BY can only name what is in it."""
     result: Relation = Project(relation, tuple(items))
@@ -423,7 +429,7 @@ def _distinct(
             raise UnsupportedFeature(f"Cannot use DISTINCT on column '{column.name}' of type {column.type.name}")
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []
-    for expression, written in block.sort:
+    for expression, written in clauses.sort:
         found = by_key.get(key_of(expression))
         if found is None:
             raise SQLParseError(
@@ -433,7 +439,7 @@ def _distinct(
     return Result(Sort(result, tuple(keys)) if keys else result, columns)
 
 
-def _with_windows(block: Block, relation: Relation) -> Relation:
+def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
     """Subqueries go beneath the window functions, which may use them, but for those compared with a window function."""
     windows: list[Item] = []
     known: dict[bytes, Column] = {}
@@ -443,20 +449,20 @@ def _with_windows(block: Block, relation: Relation) -> Relation:
             encoded = key_of(expression)
             column = known.get(encoded)
             if column is None:
-                column = Column(block.context.next_id(), expression.function, expression.type)
+                column = Column(clauses.context.next_id(), expression.function, expression.type)
                 known[encoded] = column
                 windows.append(Item(column.id, column.name, expression))
             return column
         return map_parts(expression, replaced)
 
-    for output in block.outputs:
+    for output in clauses.outputs:
         output.expression = replaced(output.expression)
-    block.sort = [(replaced(expression), item) for expression, item in block.sort]
-    block.sets = [Item(item.id, item.name, replaced(item.expression)) for item in block.sets]
+    clauses.sort = [(replaced(expression), item) for expression, item in clauses.sort]
+    clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
     early: list[PendingApply] = []
     late: list[PendingApply] = []
     late_ids: set[int] = set()
-    for apply in block.applies:
+    for apply in clauses.applies:
         operand = None if apply.operand is None else replaced(apply.operand)
         if operand is apply.operand and (operand is None or not column_ids(operand) & late_ids):
             early.append(apply)
@@ -467,9 +473,9 @@ def _with_windows(block: Block, relation: Relation) -> Relation:
     return with_applies(WindowCalculation(relation, tuple(windows)) if windows else relation, late)
 
 
-def _with_sets(block: Block, relation: Relation) -> Relation:
+def _with_sets(clauses: Clauses, relation: Relation) -> Relation:
     """Set-returning functions; one whose argument is another's column goes above it."""
-    waiting = list(block.sets)
+    waiting = list(clauses.sets)
     while waiting:
         open_ids = {item.id for item in waiting}
         ready = [item for item in waiting if not column_ids(item.expression) & open_ids]
