@@ -647,3 +647,10 @@ PUBLISHER_REQUEST_S: Final = 60.0
 #: Setting ``cluster.retention.interval``, and how often a node looks whether that time has passed.
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0
+
+# --- what PostgreSQL's clients bring ---------------------------------------------------------------------------------
+
+#: Arrays and objects inside each other in a jsonb value.
+JSONB_DEPTH_MAX: Final = 200
+#: A jsonb number with a larger exponent keeps it, instead of being written out.
+JSONB_PLAIN_EXPONENT_MAX: Final = 400

@@ -67,6 +67,10 @@ class Node:
     def url(self) -> str:
         return f"http://{self.host}:{self.http_port}"
 
+    @property
+    def dsn(self) -> str:
+        return f"postgresql://crate@{self.host}:{self.psql_port}/doc"
+
     def start(self) -> None:
         """Start the process; does not wait."""
         self.data.mkdir(parents=True, exist_ok=True)

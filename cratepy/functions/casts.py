@@ -34,10 +34,11 @@ from cratepy.functions.values import (
     float32,
     numeric_text,
 )
+from cratepy.model.canonical_texts import PARSERS, jsonb_text, parse_bytea, parse_time_of_day, time_text
 from cratepy.model.oids import procedure_oid
 from cratepy.model.pg_types import is_procedure, procedure_text
 from cratepy.model.texts import interval_text, timetz_text
-from cratepy.model.types import JSON, TEXT, DataType
+from cratepy.model.types import JSON, JSON_TEXT_KINDS, NUMERIC, TEXT, DataType
 
 _NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"})
 _FLOATS: Final = frozenset({"real", "double precision"})
@@ -92,7 +93,11 @@ def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: boo
         # The blanks that fill up a character(n) are no part of its text.
         text = text.rstrip(" ") if source.kind == "character" else text
         return fitted_text(text, target, is_implicit=is_implicit)
-    if kind in _OBJECTS or kind == "json":
+    if kind in JSON_TEXT_KINDS:
+        return _to_json(value, source, target, is_implicit=is_implicit)
+    if source.kind == "jsonb" and kind not in _OBJECTS:
+        return _of_jsonb(value, target)
+    if kind in _OBJECTS:
         return _to_document(value, source, target, is_implicit=is_implicit)
     return _SCALAR[kind](value, source, target)
 
@@ -259,6 +264,16 @@ def _to_date(value: Any, source: DataType, target: DataType) -> int:
     return days * DAY_MS
 
 
+def _to_time(value: Any, source: DataType, _target: DataType) -> str:
+    if source.kind in _TEXTS:
+        return parse_time_of_day(value)
+    if source.is_timestamp:
+        return time_text(value % DAY_MS * 1000)
+    if source.kind == "time with time zone":
+        return time_text(value[0])
+    raise Unparsable(str(value))
+
+
 def _to_ip(value: Any, source: DataType, _target: DataType) -> str:
     if source.kind in _NUMBERS:
         number = _whole(value, source)
@@ -349,6 +364,8 @@ _SCALAR: Final[dict[str, Callable[[Any, DataType, DataType], Any]]] = {
     "time with time zone": _plain(parsing.parse_time),
     "interval": _plain(parsing.parse_interval),
     "ip": _to_ip,
+    "bytea": _plain(parse_bytea),
+    "time without time zone": _to_time,
     "uuid": _plain(parsing.parse_uuid),
     "bit": _to_bit,
     "geo_point": _to_point,
@@ -400,10 +417,25 @@ def _decoded(text: str) -> Any:
         raise Unparsable(text) from error
 
 
+def _to_json(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> str:
+    """An explicit cast to ``json`` takes any text, as in CrateDB."""
+    text = value if isinstance(value, str) and source.kind != "object" else json_text(value)
+    return PARSERS[target.kind](text) if is_implicit or target.kind == "jsonb" else text
+
+
+def _of_jsonb(text: str, target: DataType) -> Any:
+    """A number or a boolean."""
+    if text in ("true", "false") and target.kind == "boolean":
+        return text == "true"
+    if target.kind == "boolean":
+        raise Unparsable(text)
+    return _SCALAR[target.kind](_to_numeric(text, TEXT, NUMERIC), NUMERIC, target)
+
+
 def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
-    """json (its text), object and geo_shape (a dict)."""
-    if target.kind == "json":
-        return value if isinstance(value, str) else json_text(value)
+    """object and geo_shape: a dict."""
+    if source.kind == "jsonb" and not value.startswith("{"):
+        raise Unparsable(value)
     if isinstance(value, str) and target.kind == "geo_shape" and not value.lstrip().startswith("{"):
         return shapes.parse_wkt(value)
     document = _decoded(value) if isinstance(value, str) and value.strip() else value
@@ -428,25 +460,32 @@ def _object_part(part: Any, source: DataType | None, target: DataType, *, is_imp
 
 
 def to_json_value(value: Any, data_type: DataType) -> Any:
-    """A SQL value inside an object: an interval is its text. (A numeric keeps its own form, which is text, too.)"""
-    if value is None or not _has_intervals(data_type):
+    """A SQL value inside an object: an interval is its text, JSON is decoded. (A numeric keeps its own form, which is text, too.)"""
+    if value is None or not _has_other_form(data_type):
         return value
     if data_type.element is not None:
         return [to_json_value(item, data_type.element) for item in value]
-    return interval_text(value)
+    if data_type.kind == "interval":
+        return interval_text(value)
+    try:
+        return _decoded(value)
+    except Unparsable as error:
+        raise conversion_error(value, TEXT, data_type) from error
 
 
 @functools.cache
-def _has_intervals(data_type: DataType) -> bool:
-    return data_type.kind == "interval" or (data_type.element is not None and _has_intervals(data_type.element))
+def _has_other_form(data_type: DataType) -> bool:
+    return data_type.kind in ("interval", "json", "jsonb") or (
+        data_type.element is not None and _has_other_form(data_type.element)
+    )
 
 
 def json_value_as(value: Any, target: DataType, *, is_implicit: bool = False) -> Any:
     """A value found in JSON as a SQL value of the declared type; one that is none is an error. ``is_implicit``: see :func:`convert`."""
     if value is None:
         return None
-    if target.kind == "json":
-        return json_text(value)
+    if target.kind in JSON_TEXT_KINDS:
+        return json_text(value) if target.kind == "json" else jsonb_text(value)
     if target.kind == "undefined" or (target.policy in ("ignored", "any") and not target.fields):
         # Nothing is known about the value; it stays what it is in JSON.
         return value

@@ -34,6 +34,7 @@ _POSTGRES_NAMES: Final[dict[int, str]] = {
     1042: "character",
     1043: "character varying",
     1082: "date",
+    1083: "time without time zone",
     1114: "timestamp without time zone",
     1184: "timestamp with time zone",
     1186: "interval",

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.model.types import DataType
+from cratepy.model.types import ORDERED_AS_TEXT, DataType
 
 _NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"})
 _TEXTS: Final = frozenset({"text", "character"})
@@ -20,7 +20,20 @@ _FROM_TEXT: Final = (
     _NUMBERS
     | _TEXTS
     | _TIMES
-    | {"boolean", "ip", "uuid", "json", "object", "geo_point", "geo_shape", "bit", "regclass", "regproc", "regtype"}
+    | {
+        "boolean",
+        "ip",
+        *ORDERED_AS_TEXT,
+        "json",
+        "jsonb",
+        "object",
+        "geo_point",
+        "geo_shape",
+        "bit",
+        "regclass",
+        "regproc",
+        "regtype",
+    }
     | {"time with time zone"}
 )
 
@@ -38,8 +51,10 @@ _IMPLICIT: Final[dict[str, frozenset[str]]] = {
     "regproc": _TEXTS | {"integer", "bigint"},
     "regtype": _TEXTS | {"integer", "bigint"},
     "geo_shape": frozenset({"object"}),
-    "object": frozenset({"json", "geo_shape"}),
-    "json": frozenset({"object"}),
+    "object": frozenset({"json", "jsonb", "geo_shape"}),
+    "json": frozenset({"object", "jsonb"}),
+    "jsonb": frozenset({"object", "json"}),
+    "time without time zone": frozenset({"time with time zone"}),
 }
 
 _EXPLICIT: Final[dict[str, frozenset[str]]] = {
@@ -47,9 +62,11 @@ _EXPLICIT: Final[dict[str, frozenset[str]]] = {
     "character": frozenset({"interval"}),
     "object": _TEXTS,
     "json": _TEXTS,
-    "uuid": _TEXTS,
+    "jsonb": _TEXTS | _NUMBERS | {"boolean"},
+    **dict.fromkeys(ORDERED_AS_TEXT, _TEXTS),
+    **dict.fromkeys(_TIMES - {"date"}, frozenset({"time without time zone"})),
     "interval": _TEXTS,
-    "time with time zone": _TEXTS,
+    "time with time zone": _TEXTS | {"time without time zone"},
     "record": _TEXTS,
 }
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from cratepy.functions.arrays import element_at
 from cratepy.functions.casts import json_value_as, to_json_value
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.model.types import DataType
+from cratepy.model.types import JSON_TEXT_KINDS, DataType
 
 
 def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -36,7 +36,9 @@ def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
         return element_at
     if arguments[0].kind == "record":
         places = {field.name: place for place, field in enumerate(arguments[0].fields)}
-        return lambda row, name: json_value_as(row[places[name]], result)
+        return lambda row, name: (
+            row[places[name]] if result.kind in JSON_TEXT_KINDS else json_value_as(row[places[name]], result)
+        )
     return lambda value, name: json_value_as(_part(value, name), result)
 
 

@@ -25,7 +25,7 @@ from cratepy.functions.signatures import Declaration, Signature, signatures
 from cratepy.functions.values import (
     order_key,
 )
-from cratepy.model.types import DataType
+from cratepy.model.types import ORDERED_AS_TEXT, DataType
 
 PRIMITIVES: Final = (
     "byte",
@@ -46,7 +46,20 @@ PRIMITIVES: Final = (
 )
 #: Kinds that the engine's own comparison orders as SQL does.
 _NATIVE_COMPARISON: Final = frozenset(
-    {"boolean", "byte", "smallint", "integer", "bigint", "text", "ip", "uuid", "numeric", "date", "regclass", "bit"}
+    {
+        "boolean",
+        "byte",
+        "smallint",
+        "integer",
+        "bigint",
+        "text",
+        "ip",
+        *ORDERED_AS_TEXT,
+        "numeric",
+        "date",
+        "regclass",
+        "bit",
+    }
     | {"character"}
     | {"real", "double precision"}
     | {"timestamp with time zone", "timestamp without time zone", "regproc", "regtype", "undefined"}
@@ -221,7 +234,11 @@ def _comparison(symbol: str, candidates: tuple[Signature, ...]) -> Declaration:
 _ARROW_ORDERS: Final = {"<": "less", "<=": "less_equal", ">": "greater", ">=": "greater_equal"}
 _EQUALITY: Final = signatures("E,E -> boolean")
 _ORDER: Final = signatures(
-    *(f"{name},{name} -> boolean" for name in PRIMITIVES), "uuid,uuid -> boolean", "regclass,regclass -> boolean"
+    *(f"{name},{name} -> boolean" for name in PRIMITIVES),
+    "uuid,uuid -> boolean",
+    "time,time -> boolean",
+    "bytea,bytea -> boolean",
+    "regclass,regclass -> boolean",
 )
 _QUANTIFIED: Final = signatures("E,E[] -> boolean", "E,E[][] -> boolean", "E,E[][][] -> boolean")
 

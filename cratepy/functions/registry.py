@@ -26,10 +26,12 @@ from cratepy.functions import (
     datetimes,
     formatting,
     geo,
+    json_functions,
     mathematics,
     objects,
     operators,
     patterns,
+    postgres_overloads,
     privileges,
     procedure_texts,
     system,
@@ -71,6 +73,8 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *formatting.DECLARATIONS,
     *arrays.DECLARATIONS,
     *objects.DECLARATIONS,
+    *json_functions.DECLARATIONS,
+    *postgres_overloads.DECLARATIONS,
     *geo.DECLARATIONS,
     *system.DECLARATIONS,
     *catalog.DECLARATIONS,
@@ -101,7 +105,9 @@ def _by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration]:
 _SCALARS: Final = _by_name(SCALARS)
 _AGGREGATES: Final = _by_name(aggregates.DECLARATIONS)
 _WINDOWS: Final = _by_name(windows.DECLARATIONS)
-_TABLES: Final = {name: t for t in tables.TABLE_FUNCTIONS for name in (t.name, *t.aliases)}
+_TABLES: Final = {
+    name: t for t in (*tables.TABLE_FUNCTIONS, *json_functions.TABLE_FUNCTIONS) for name in (t.name, *t.aliases)
+}
 
 
 def declaration_of(name: str) -> Declaration:
@@ -124,6 +130,18 @@ def table_function_of(name: str) -> tables.TableFunctionDeclaration:
 
 #: Scalars whose context has to bring the relations of the cluster state.
 CATALOG_READERS: Final = frozenset(declaration.name for declaration in SCALARS if declaration.reads_catalog)
+
+
+_OVERLOADING: Final = {"bytea": "_bytea_", "jsonb": "_jsonb_", "time without time zone": "_time_", "array": "_array_"}
+
+
+def overload(name: str, argument_types: Sequence[DataType]) -> str:
+    """The scalar that the name means with these arguments: some types have their own ``length`` or ``||``."""
+    for data_type in argument_types:
+        prefix = _OVERLOADING.get(data_type.kind)
+        if prefix is not None and (own := prefix + _plain(name)) in _SCALARS:
+            return own
+    return name
 
 
 def is_scalar(name: str) -> bool:

@@ -54,16 +54,16 @@ def _unnest_columns(arguments: tuple[DataType, ...], _result: DataType) -> Colum
     return tuple((f"col{index}", innermost(argument)) for index, argument in enumerate(arguments, 1))
 
 
-def _flattened(array: list[Any] | None, depth: int) -> Iterator[Any]:
+def flattened(array: list[Any] | None, depth: int) -> Iterator[Any]:
     for item in array or ():
         if depth > 1:
-            yield from _flattened(item, depth - 1)
+            yield from flattened(item, depth - 1)
         else:
             yield item
 
 
 def _unnest(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
-    columns = [_flattened(value, array_depth(kind)) for value, kind in zip(values, types, strict=True)]
+    columns = [flattened(value, array_depth(kind)) for value, kind in zip(values, types, strict=True)]
     return itertools.zip_longest(*columns)
 
 

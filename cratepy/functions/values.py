@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from cratepy.errors import RowOverflow
 from cratepy.model.addresses import address_order
+from cratepy.model.canonical_texts import json_document
 from cratepy.model.ordered_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
 from cratepy.model.types import DataType
 
@@ -126,6 +127,8 @@ def order_key(value: Any, data_type: DataType) -> Any:
         assert data_type.element is not None
         element = data_type.element
         return [(1, 0) if item is None else (0, order_key(item, element)) for item in value]
+    if kind == "jsonb":
+        return _json_key(json_document(value))
     if kind in ("object", "geo_shape", "record"):
         return _json_key(value)
     return value
@@ -138,6 +141,6 @@ def _json_key(value: Any) -> Any:
         return ("array", [_json_key(item) for item in value])
     if isinstance(value, bool):
         return ("boolean", value)
-    if isinstance(value, int | float):
+    if isinstance(value, int | float | decimal.Decimal):
         return ("number", value)
     return ("null", 0) if value is None else ("text", value)

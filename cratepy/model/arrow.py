@@ -18,7 +18,7 @@ import pyarrow as pa
 from cratepy.errors import NumericOverflow
 from cratepy.model.ordered_numbers import ordered, plain
 from cratepy.model.relations import OutputColumn
-from cratepy.model.types import DataType, decimal_digits
+from cratepy.model.types import ORDERED_AS_TEXT, DataType, decimal_digits
 
 MS_PER_DAY: Final = 86_400_000
 #: Wider decimals take 256 bits.
@@ -48,7 +48,19 @@ _SIMPLE: Final[dict[str, pa.DataType]] = {
 }
 #: Kinds that are text in Arrow.
 TEXT_KINDS: Final = frozenset(
-    {"text", "character", "ip", "uuid", "bit", "json", "object", "geo_shape", "record", "time with time zone"}
+    {
+        "text",
+        "character",
+        "ip",
+        *ORDERED_AS_TEXT,
+        "bit",
+        "json",
+        "jsonb",
+        "object",
+        "geo_shape",
+        "record",
+        "time with time zone",
+    }
 )
 #: Of these, the ones whose text is JSON of a SQL value.
 JSON_KINDS: Final = frozenset({"object", "geo_shape", "record", "time with time zone"})

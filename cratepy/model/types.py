@@ -13,6 +13,7 @@ real, double          ``float`` (NaN and ±Infinity allowed)
 numeric               ``str``, canonical decimal text such as ``"-12.50"`` (``decimal.Decimal`` would not survive
                       msgpack; :func:`cratepy.model.values.decimal_of` converts)
 text and its kin      ``str`` (varchar, char, ip, uuid, bit, json as text)
+bytea, time, jsonb    ``str``, the one text that PostgreSQL prints (:mod:`cratepy.model.canonical_texts`)
 timestamp(tz), date   ``int``: milliseconds since 1970-01-01T00:00:00Z (a date is midnight)
 interval              ``list`` ``[months, days, milliseconds]``
 object                ``dict``
@@ -50,7 +51,7 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     element: DataType | None = None
     #: object and row: the declared parts, in order.
     fields: tuple[Field, ...] = ()
-    #: object: ``dynamic``, ``strict``, ``ignored`` or, of ANY_JSON, ``any``; integer: ``oid`` or empty; empty for all others.
+    #: object: ``dynamic``, ``strict``, ``ignored`` or, of ANY_JSON, ``any``; integer: ``oid`` or empty; ip: ``inet`` or empty; empty for all others.
     policy: str = ""
 
     @property
@@ -63,6 +64,8 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
             return f"varchar({self.length})"
         if self.kind in ("character", "bit") and self.length is not None:
             return f"{self.kind}({self.length})"
+        if self.policy == "inet":
+            return "inet"
         if self.policy == "any":
             return "undefined"
         if self.kind == "numeric" and self.precision is not None:
@@ -132,13 +135,21 @@ TYPE_FACTS: Final[dict[str, TypeFacts]] = {
     "float_vector": TypeFacts(28, 1021, 1021, "_float4", -1, 28),
     "bit": TypeFacts(25, 1560, 1561, "bit", -1, 29),
     "oidvector": TypeFacts(21, 30, 1013, "oidvector", -1, 30),
+    # PostgreSQL's alone. Over HTTP they have the id of the nearest type that CrateDB's clients know.
+    "time without time zone": TypeFacts(4, 1083, 1183, "time", 8, 3),
+    "bytea": TypeFacts(4, 17, 1001, "bytea", -1, 31),
+    "jsonb": TypeFacts(26, 3802, 3807, "jsonb", -1, 32),
 }
 
+_INET_FACTS: Final = msgspec.structs.replace(TYPE_FACTS["ip"], oid=869, array_oid=1041, pg_name="inet")
 INTEGER_KINDS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
 INTEGER_DIGITS: Final = {"byte": 3, "smallint": 5, "integer": 10, "bigint": 19}
 #: Digits of the widest decimal that Arrow has (256 bits).
 DECIMAL_DIGITS_MAX: Final = 76
 NUMERIC_KINDS: Final = INTEGER_KINDS | {"real", "double precision", "numeric"}
+#: Kinds of which equal values have the same text, and whose order is that of the texts.
+ORDERED_AS_TEXT: Final = frozenset({"uuid", "bytea", "time without time zone"})
+JSON_TEXT_KINDS: Final = frozenset({"json", "jsonb"})
 TIMESTAMP_KINDS: Final = frozenset({"timestamp with time zone", "timestamp without time zone"})
 
 UNDEFINED: Final = DataType("undefined")
@@ -166,6 +177,11 @@ TIMETZ: Final = DataType("time with time zone")
 IP: Final = DataType("ip")
 UUID: Final = DataType("uuid")
 JSON: Final = DataType("json")
+JSONB: Final = DataType("jsonb")
+BYTEA: Final = DataType("bytea")
+TIME: Final = DataType("time without time zone")
+#: An ``ip`` that PostgreSQL's clients are told to be an ``inet``.
+INET: Final = DataType("ip", policy="inet")
 REGCLASS: Final = DataType("regclass")
 REGPROC: Final = DataType("regproc")
 REGTYPE: Final = DataType("regtype")
@@ -190,6 +206,7 @@ TYPE_NAMES: Final[dict[str, DataType]] = {
     "date": DATE, "interval": INTERVAL,
     "timetz": TIMETZ, "time with time zone": TIMETZ,
     "ip": IP, "uuid": UUID, "json": JSON,
+    "inet": INET, "jsonb": JSONB, "bytea": BYTEA, "time": TIME, "time without time zone": TIME,
     "object": OBJECT, "geo_point": GEO_POINT, "geo_shape": GEO_SHAPE,
     "regclass": REGCLASS, "regproc": REGPROC, "regprocedure": REGPROC, "regoper": REGPROC, "regoperator": REGPROC, "regtype": REGTYPE, "oidvector": OIDVECTOR,
     "undefined": UNDEFINED, "unknown": UNDEFINED,
@@ -259,6 +276,8 @@ def object_of(fields: tuple[Field, ...], policy: str = "dynamic") -> DataType:
 
 
 def facts(data_type: DataType) -> TypeFacts:
+    if data_type.policy == "inet":
+        return _INET_FACTS
     return TYPE_FACTS["undefined" if data_type == ANY_JSON else data_type.kind]
 
 
@@ -289,7 +308,7 @@ def type_oid(data_type: DataType) -> int:
             return _OID_ARRAY_OID
         if element == TEXT:
             return _TEXT_ARRAY_OID
-        return TYPE_FACTS[element.kind].array_oid
+        return facts(element).array_oid
     if data_type == OID:
         return _OID_OID
     return facts(data_type).oid
@@ -315,6 +334,8 @@ def common_type(left: DataType, right: DataType) -> DataType:
         if left.kind == "object":
             known = {field.name for field in left.fields}
             return object_of(left.fields + tuple(f for f in right.fields if f.name not in known), left.policy)
+        if left.kind == "ip":
+            return left
         if left.length is None or right.length is None or left.kind == "bit":
             return DataType(left.kind)  # Bit strings are never filled up.
         return left if left.length >= right.length else right

@@ -15,16 +15,17 @@ import numpy as np
 
 from cratepy.errors import ConversionError, SQLParseError
 from cratepy.functions.casts import plain_text
+from cratepy.model.canonical_texts import document_text
 from cratepy.model.parameter_columns import ParameterColumn, ParameterColumns, values_of_column
-from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, DataType
+from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, JSON_TEXT_KINDS, DataType
 from cratepy.protocols.http.statements import column_type, value_type
 from cratepy.protocols.postgres.parameters import parameter_decoder
 from cratepy.protocols.values import double_text
 from cratepy.server.session import check_parameter_count
 
 #: Other kinds than arrays whose values may come as JSON arrays, and those whose values come as JSON objects.
-_KINDS_OF_LISTS: Final = frozenset({"geo_point", "float_vector", "oidvector", "json"})
-_KINDS_OF_OBJECTS: Final = frozenset({"object", "json", "geo_shape"})
+_KINDS_OF_LISTS: Final = frozenset({"geo_point", "float_vector", "oidvector"})
+_KINDS_OF_OBJECTS: Final = frozenset({"object", "geo_shape"})
 
 
 def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
@@ -38,7 +39,7 @@ def fitted(
     """As many values as the statement has parameters, each of its parameter's type. Raises SQLParseError, ConversionError."""
     check_parameter_count(len(arguments), len(inferred))
     return tuple(
-        coerce(value, data_type) if _needs_fitting(value, suggestion) else value
+        coerce(value, data_type) if _needs_fitting(value, suggestion) or data_type.kind in JSON_TEXT_KINDS else value
         for value, suggestion, data_type in zip(arguments, suggested, inferred, strict=False)
     )
 
@@ -115,8 +116,10 @@ def coerce(value: Any, data_type: DataType) -> Any:
     kind = data_type.kind
     if value is None or kind == "undefined":
         return value
+    if kind in JSON_TEXT_KINDS and not isinstance(value, str):
+        value = document_text(value)
     if isinstance(value, str):
-        if kind in ("text", "character", "ip", "json"):
+        if kind in ("text", "character", "ip"):
             return value
         return parameter_decoder(data_type, 0, is_binary=False)(value.encode())
     if kind == "array" and isinstance(value, list):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -16,7 +16,7 @@ from cratepy.errors import ProtocolViolation, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.relations import OutputColumn
-from cratepy.model.types import DataType, type_oid
+from cratepy.model.types import BYTEA, OBJECT, DataType, array_of, type_oid
 from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.oids import UNSPECIFIED_OIDS, parameter_type
@@ -30,6 +30,8 @@ from cratepy.protocols.postgres.parameters import (
 from cratepy.protocols.postgres.repeats import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.server.session import Session
+
+_READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
 
 
 def decoded(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list[object]:
@@ -154,11 +156,11 @@ class PreparedStatement:
         )
 
     def _wire_types(self) -> tuple[DataType, ...]:
-        """How the client writes the parameters: as it declared them, else as it was told."""
+        """What the parameters are read as: what the client declared, unless the statement reads JSON or bytes otherwise."""
         assert self.compiled is not None
         declared = self.declared_types
         return tuple(
-            (declared[i] if i < len(declared) else None) or data_type
+            known if i < len(declared) and (known := declared[i]) and known not in _READ_AS_USED else data_type
             for i, data_type in enumerate(self.compiled.parameter_types)
         )
 

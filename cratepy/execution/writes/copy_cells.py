@@ -26,7 +26,7 @@ from cratepy.model.types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType
 
 _TIMES: Final = TIMESTAMP_KINDS | {"date"}
 #: Kinds whose values are written in more ways than a cast takes.
-_SPELLED: Final = NUMERIC_KINDS | _TIMES | {"boolean", "ip", "uuid"}
+_SPELLED: Final = NUMERIC_KINDS | _TIMES | {"boolean", "ip", "uuid", "time without time zone", "json", "jsonb"}
 #: Digits and signs of full width, as they are typed beside Chinese and Japanese.
 _NARROW: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xFF5F)} | {0x3000: 0x20}
 #: PostgreSQL's other words for booleans.

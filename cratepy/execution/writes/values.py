@@ -25,6 +25,7 @@ from cratepy.functions.casts import convert, plain_text
 from cratepy.functions.values import DAY_MS, INTEGER_RANGES, checked_date
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow, stored_type, to_arrow
+from cratepy.model.canonical_texts import document_text
 from cratepy.model.expressions import Expression, Parameter
 from cratepy.model.parameter_columns import ParameterColumn
 from cratepy.model.plan import StatementContext
@@ -32,9 +33,11 @@ from cratepy.model.types import (
     BIGINT,
     BOOLEAN,
     DOUBLE,
+    JSON_TEXT_KINDS,
     LONG_INTEGER,
     NUMERIC,
     OBJECT,
+    ORDERED_AS_TEXT,
     TEXT,
     UNDEFINED,
     DataType,
@@ -115,6 +118,8 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
     if data_type.kind == "bit" and isinstance(value, str) and set(value) <= {"0", "1"}:
         # A cast would cut or pad it; a value that is stored must have the length.
         return value
+    if data_type.kind in JSON_TEXT_KINDS and not isinstance(value, str):
+        value = document_text(value)
     source = raw_type(value)
     target = DataType(data_type.kind) if data_type.kind in ("text", "character") else data_type
     if source == target:
@@ -160,7 +165,7 @@ def by_row(data_type: DataType) -> ByRow | None:
         return _date
     if kind in INTEGER_RANGES and kind in _EXACT:
         return partial(_whole, *INTEGER_RANGES[kind])
-    if kind in ("text", "ip", "uuid"):
+    if kind in ("text", "ip", "jsonb") or kind in ORDERED_AS_TEXT:
         return text_by_row(data_type.length)
     if kind == "numeric" and data_type.scale is not None:
         return partial(_decimal, data_type)

@@ -19,7 +19,7 @@ import pyarrow as pa
 
 from cratepy.model import compute as pc
 from cratepy.model.arrow import MS_PER_DAY, from_arrow, is_text
-from cratepy.model.types import ANY_JSON, DataType
+from cratepy.model.types import ANY_JSON, INET, ORDERED_AS_TEXT, DataType
 from cratepy.protocols.postgres.binary import (
     POSTGRES_EPOCH_MS,
     TIMESTAMP_MS_MAX,
@@ -134,7 +134,7 @@ def fixed_array(data: bytes, count: int, width: int) -> pa.Array:
 def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.Array:
     """The column as binary array of its wire bytes, NULL where NULL."""
     kind = data_type.kind
-    if kind in _PLAIN_TEXT and data_type != ANY_JSON:
+    if kind in _PLAIN_TEXT and data_type not in (ANY_JSON, INET):
         return array.cast(pa.string()).cast(pa.binary())
     if is_binary:
         code = _FIXED.get(kind)
@@ -160,9 +160,7 @@ def _text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
         return array.cast(pa.string())
     if kind == "boolean":
         return pc.if_else(array, "t", "f")
-    if kind == "uuid":
-        return array.cast(pa.string())
-    if kind == "bit":
+    if kind in ORDERED_AS_TEXT or kind in ("bit", "jsonb", "ip"):
         return array.cast(pa.string())
     if kind in ("real", "double precision"):
         return _float_text(array)

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from ipaddress import ip_address
 from typing import Any, Final
 from uuid import UUID
 
 from cratepy.errors import ConversionError
-from cratepy.model.types import TEXT, DataType, type_oid
+from cratepy.model.canonical_texts import bytea_bytes, time_micros
+from cratepy.model.types import INET, TEXT, DataType, type_oid
 from cratepy.protocols.postgres.oids import OID_OID
 from cratepy.protocols.postgres.text import json_bytes
 
@@ -32,6 +34,7 @@ _POINT = struct.Struct(">dd").pack
 _INTERVAL = struct.Struct(">qii").pack
 _TIMETZ = struct.Struct(">qi").pack
 _NULL: Final = b"\xff\xff\xff\xff"
+JSONB_VERSION: Final = b"\x01"
 NUMERIC_NAN: Final = 0xC000
 
 
@@ -54,6 +57,12 @@ def _timestamp(value_ms: int) -> bytes:
 def _timetz(value: list[int]) -> bytes:
     # The wire counts seconds west of Greenwich.
     return _TIMETZ(value[0], -value[1])
+
+
+def _inet(value: str) -> bytes:
+    """Family, bits of the mask, whether it is a cidr, length, address."""
+    packed = ip_address(value).packed
+    return bytes((2 if len(packed) == 4 else 3, 8 * len(packed), 0, len(packed))) + packed
 
 
 def _bit(value: str) -> bytes:
@@ -101,6 +110,9 @@ _ENCODERS: Final[dict[str, BinaryEncoder]] = {
     "uuid": lambda value: UUID(value).bytes,
     "bit": _bit,
     "json": str.encode,
+    "jsonb": lambda value: JSONB_VERSION + value.encode(),
+    "bytea": bytea_bytes,
+    "time without time zone": lambda value: _INT8(time_micros(value)),
     "timestamp with time zone": _timestamp,
     "timestamp without time zone": _timestamp,
     "date": lambda value: _INT4((value - POSTGRES_EPOCH_MS) // _DAY_MS),
@@ -130,7 +142,7 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
     if data_type.kind == "record":
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.fields]
         return lambda value: _record(value, fields)
-    return _ENCODERS[data_type.kind]
+    return _inet if data_type == INET else _ENCODERS[data_type.kind]
 
 
 def array_bytes(values: list[Any], encode: BinaryEncoder, element_oid: int, *, lower_bound: int = 1) -> bytes:

@@ -11,11 +11,10 @@ from typing import Final
 from cratepy.errors import TypeUnknown
 from cratepy.model.types import (
     DATE,
+    INET,
     INTEGER,
-    IP,
     OBJECT,
     TEXT,
-    TIMETZ,
     TYPE_FACTS,
     DataType,
     array_of,
@@ -31,7 +30,7 @@ OID_OID: Final = 26
 _CANONICAL: Final = (
     "boolean", "smallint", "integer", "bigint", "real", "double precision", "numeric", "text", "timestamp with time zone",
     "timestamp without time zone", "date", "time with time zone", "interval", "uuid", "regclass", "regproc", "regtype",
-    "oidvector", "geo_point",
+    "oidvector", "geo_point", "bytea", "time without time zone",
 )  # fmt: skip
 
 
@@ -43,12 +42,12 @@ def _types_by_oid() -> dict[int, DataType]:
         if facts.array_oid != facts.oid:
             found[facts.array_oid] = array_of(DataType(kind))
     # Text by its other names. A parameter declared bpchar or bit has no declared length: it must not be cut.
-    for oid, array_oid in ((25, 1009), (19, 1003), (18, 1002), (1042, 1014), (17, 1001)):
+    for oid, array_oid in ((25, 1009), (19, 1003), (18, 1002), (1042, 1014)):
         found[oid] = TEXT
         found[array_oid] = array_of(TEXT)
     found.update({1560: DataType("bit"), 1561: array_of(DataType("bit")), 1562: DataType("bit")})
     found.update({26: INTEGER, 1028: array_of(INTEGER)})
-    found.update({869: IP, 1041: array_of(IP), 1083: TIMETZ, 1183: array_of(TIMETZ)})
+    found.update({869: INET, 1041: array_of(INET)})
     found.update({114: OBJECT, 199: array_of(OBJECT), 3802: OBJECT, 3807: array_of(OBJECT)})
     assert found[1082] == DATE
     return found

@@ -21,9 +21,10 @@ import msgspec
 import numpy as np
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
+from cratepy.model.canonical_texts import PARSERS, bytea_text, time_text
 from cratepy.model.parameter_columns import ParameterColumn
-from cratepy.model.types import DataType, type_oid
-from cratepy.protocols.postgres.binary import NUMERIC_NAN, POSTGRES_EPOCH_MS
+from cratepy.model.types import JSON_TEXT_KINDS, DataType, type_oid
+from cratepy.protocols.postgres.binary import JSONB_VERSION, NUMERIC_NAN, POSTGRES_EPOCH_MS
 from cratepy.protocols.postgres.literals import date_ms, interval_value, ip_text, timestamp_ms, timetz_value
 from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.repeats import RepeatedColumn
@@ -149,7 +150,7 @@ def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
 
 def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
     decode = _text_value(data_type)
-    if declared_oid == BYTEA_OID:
+    if declared_oid == BYTEA_OID and data_type.kind == "text":
         return lambda data: bytes.fromhex(data[2:].decode()).decode() if data[:2] == b"\\x" else data.decode()
     element = data_type.element
     if element is not None and element.kind != "array":
@@ -277,6 +278,7 @@ _TEXT: Final[dict[str, Callable[[str], Any]]] = {
     "interval": interval_value,
     "uuid": lambda text: str(UUID(text.strip())),
     "ip": ip_text,
+    **PARSERS,
     "object": _json,
     "geo_shape": _shape,
     "geo_point": _point,
@@ -369,6 +371,8 @@ def _array_item(text: str, position: int, decode: Callable[[str], Any]) -> tuple
 
 def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
     kind = data_type.kind
+    if kind in JSON_TEXT_KINDS:
+        return lambda data: PARSERS[kind](data.removeprefix(JSONB_VERSION).decode())
     if declared_oid == JSONB_OID:
         return lambda data: msgspec.json.decode(data[1:])
     if kind == "array":
@@ -460,7 +464,8 @@ _BINARY: Final[dict[str, Decoder]] = {
     "text": bytes.decode,
     "character": bytes.decode,
     "ip": lambda data: _binary_address(data),
-    "json": bytes.decode,
+    "bytea": bytea_text,
+    "time without time zone": lambda data: time_text(_exactly(">q", data)),
     "object": msgspec.json.decode,
     "geo_shape": lambda data: _shape(data.decode()),
     "uuid": lambda data: str(UUID(bytes=data)),
@@ -507,6 +512,8 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
         raise ConversionError(f"Can't map PGType with oid={element_oid} to Crate type")
     if dimensions != depth:
         raise ValueError("dimensions")
+    if leaf is not None and (element.kind, leaf.kind) in (("object", "json"), ("object", "jsonb"), ("bytea", "text")):
+        element = leaf
     decode = _binary_decoder(element, element_oid)
     if leaf is not None and leaf.kind in _INT_RANGES and leaf.kind != element.kind:
         decode = _other_integer(decode, leaf.kind)

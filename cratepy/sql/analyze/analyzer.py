@@ -7,11 +7,11 @@ known, the statement is analyzed a second time with what the first pass found. W
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import assert_never
+from typing import Final, assert_never
 
-from cratepy.errors import StatementTooComplex
+from cratepy.errors import CrateError, StatementTooComplex
 from cratepy.limits import PARAMETERS_MAX
-from cratepy.model.types import TEXT, DataType
+from cratepy.model.types import BYTEA, TEXT, DataType, array_of
 from cratepy.sql.analyze import changes, copies, ddl, exports, inserts, sessions, shows, snapshots
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold
@@ -32,6 +32,9 @@ from cratepy.sql.analyze.statements import (
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
+
+#: Bytes that a client sends are read as UTF-8 where the statement has no use for ``bytea``.
+_AS_TEXT: Final[dict[DataType | None, DataType]] = {BYTEA: TEXT, array_of(BYTEA): array_of(TEXT)}
 
 
 def analyze(
@@ -54,6 +57,11 @@ def analyze(
             given = [kind if kind is not None else TEXT for kind in context.parameter_types]
     except RecursionError:
         raise StatementTooComplex("Statement is nested too deeply") from None
+    except CrateError:
+        if _AS_TEXT.keys().isdisjoint(parameter_types):
+            raise
+        as_text = [_AS_TEXT.get(kind, kind) for kind in parameter_types]
+        return analyze(parsed, catalog, parameter_types=as_text, session=session, fold=fold, new_id=new_id)
     types = [kind if kind is not None else TEXT for kind in context.parameter_types]
     types += [TEXT] * (parsed.parameters - len(types))
     return Analysis(

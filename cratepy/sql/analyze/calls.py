@@ -14,6 +14,7 @@ from cratepy.model.expressions import Aggregate, Call, Column, Expression, Frame
 from cratepy.model.relations import Item
 from cratepy.model.types import ANY_JSON, TIMESTAMPTZ, UNDEFINED, DataType, Field, array_of
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.json_calls import JSON_CALLS, plain_json_call
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.typing import cast_to, resolved, settled
 from cratepy.sql.analyze.walk import is_written_alike
@@ -26,6 +27,8 @@ _NULLS_FLAG: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth
 
 def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     """The call as a typed expression."""
+    if node.name[-1] in JSON_CALLS:
+        node = plain_json_call(node, a.scope)
     name = ".".join(node.name)
     if node.over is not None:
         return _window(a, name, node, node.over)

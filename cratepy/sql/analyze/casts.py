@@ -21,7 +21,9 @@ from cratepy.model.expressions import (
 from cratepy.model.oids import relation_oid
 from cratepy.model.types import (
     ANY_JSON,
+    JSON_TEXT_KINDS,
     NUMERIC,
+    OBJECT,
     REGCLASS,
     TEXT,
     DataType,
@@ -50,6 +52,8 @@ def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
         operand = cast_to(a.context, operand, TEXT if is_named or is_tried else target)
         if operand.type == target:
             return operand
+    if isinstance(operand, Parameter) and operand.type == OBJECT and target.kind in JSON_TEXT_KINDS:
+        return cast_to(a.context, operand, target)
     if target == REGCLASS and isinstance(operand, Literal) and isinstance(operand.value, str):
         return _regclass(a, operand.value)
     if not node.is_try and (operand.type.kind, target.kind) in _BY_CATALOG:

@@ -67,6 +67,19 @@ def row_alternatives(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logi
     return tree.Logic("or", tuple(alternatives))
 
 
+def row_comparison(operator: str, left: tree.RowNode, right: tree.RowNode) -> tree.Node:
+    """``(a, b) < (1, 2)`` as comparisons of the parts: the first pair that differs decides."""
+    if len(left.items) != len(right.items) or not left.items:
+        raise SQLParseError("Rows that are compared must have the same number of values")
+    pairs = list(zip(left.items, right.items, strict=True))
+    if operator in ("=", "<>"):
+        return tree.Logic("and" if operator == "=" else "or", tuple(tree.Binary(operator, *pair) for pair in pairs))
+    rest: tree.Node = tree.Binary(operator, *pairs[-1])
+    for pair in reversed(pairs[:-1]):
+        rest = tree.Logic("or", (tree.Binary(operator[0], *pair), tree.Logic("and", (tree.Binary("=", *pair), rest))))
+    return rest
+
+
 def balanced(function: str, operands: list[Expression]) -> Expression:
     """AND or OR of many, as a tree of logarithmic depth."""
     while len(operands) > 1:

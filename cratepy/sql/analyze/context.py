@@ -82,6 +82,12 @@ class Context:
         # Its type became known in between; the second pass makes the cast.
         return Parameter(parameter.index, wanted)
 
+    def retyped(self, parameter: Parameter, wanted: DataType) -> Parameter:
+        """The parameter, read as another type than the client declared; the second pass sees to its other places."""
+        self.parameter_types[parameter.index] = wanted
+        self._untyped += 1
+        return Parameter(parameter.index, wanted)
+
     def note_type(self, parameter: Parameter, wanted: DataType) -> None:
         """What a place further out wants of a parameter that stands in a plan already; the second pass puts it there."""
         if self.parameter_types[parameter.index] is None:

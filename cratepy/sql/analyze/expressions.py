@@ -31,14 +31,24 @@ from cratepy.model.types import (
     BOOLEAN,
     INTEGER,
     INTERVAL,
+    JSONB,
     TEXT,
+    TIME,
     UNDEFINED,
     DataType,
     array_of,
 )
 from cratepy.records import dataclass
 from cratepy.sql.analyze.casts import cast_node
-from cratepy.sql.analyze.composed import array_node, balanced, case_node, listed, object_node, row_alternatives
+from cratepy.sql.analyze.composed import (
+    array_node,
+    balanced,
+    case_node,
+    listed,
+    object_node,
+    row_alternatives,
+    row_comparison,
+)
 from cratepy.sql.analyze.constants import (
     bits_node,
     boolean_node,
@@ -130,10 +140,11 @@ class ExpressionAnalyzer:
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
         """The scalar of that name with its arguments cast to the chosen signature."""
         types = [argument.type for argument in arguments]
+        name = registry.overload(name, types)
         try:
             chosen, arguments = resolved(partial(registry.resolve, name), arguments)
         except FunctionUnknown as error:
-            loose = _with_open_strings(arguments)
+            loose = _with_open_strings(name, arguments)
             if loose == types:
                 raise self.unknown_function(error, types, node) from None
             try:
@@ -164,15 +175,17 @@ class ExpressionAnalyzer:
         return printed(node, self.scope.qualified)
 
 
-def _with_open_strings(arguments: list[Expression]) -> list[DataType]:
-    """The types, a string beside an array being of any type, as in PostgreSQL (``coalesce(names, '{}')``)."""
-    if not any(argument.type.kind == "array" for argument in arguments):
+def _with_open_strings(name: str, arguments: list[Expression]) -> list[DataType]:
+    """The types, a string beside an array or for a JSON path being of any type, as in PostgreSQL (``coalesce(names, '{}')``)."""
+    if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_")) and not any(e.type.kind == "array" for e in arguments):
         return [argument.type for argument in arguments]
     return [UNDEFINED if isinstance(a, Literal) and a.type == TEXT else a.type for a in arguments]
 
 
 # --- operators -------------------------------------------------------------------------------------------------------
 
+#: Their right side is a key or a path: a parameter there does not take the type of the left side.
+_JSON_OPERATORS: Final = frozenset({"->", "->>", "#>", "#>>", "#-", "?", "?|", "?&"})
 _ORDERINGS: Final = frozenset({"<", "<=", ">", ">="})
 _COMPARISONS: Final = _ORDERINGS | {"=", "<>"}
 
@@ -195,8 +208,14 @@ def _unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
 
 
 def _binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
-    left, right = a.analyze(node.left), a.analyze(node.right)
     operator = node.operator
+    if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode) and operator in _COMPARISONS:
+        return a.analyze(row_comparison(operator, node.left, node.right))
+    left, right = a.analyze(node.left), a.analyze(node.right)
+    if operator == "+" and right.type == TIME:
+        left, right = right, left
+    if operator in _JSON_OPERATORS or (operator == "-" and left.type == JSONB):
+        return a.call(f"op_{operator}", [left, right], node)
     if operator in _COMPARISONS:
         return compare(a, operator, left, right, node)
     if left.type.kind == "undefined" or right.type.kind == "undefined":

@@ -13,7 +13,7 @@ from cratepy.model.partitions import PartitionValues, no_partition, partition_co
 from cratepy.model.routing import key_text
 from cratepy.model.schema import TableDefinition
 from cratepy.model.subcolumns import split_path
-from cratepy.model.types import DataType
+from cratepy.model.types import ORDERED_AS_TEXT, DataType
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.scope import Scope
@@ -24,7 +24,15 @@ from cratepy.sql.parse import statement_tree, tree
 _KINDS = frozenset(
     {
         *("boolean", "byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"),
-        *("text", "character", "ip", "uuid", "timestamp with time zone", "timestamp without time zone", "date"),
+        *(
+            "text",
+            "character",
+            "ip",
+            *ORDERED_AS_TEXT,
+            "timestamp with time zone",
+            "timestamp without time zone",
+            "date",
+        ),
     }
 )
 

@@ -85,6 +85,8 @@ def _part_of(a: ExpressionAnalyzer, base: Expression, index: Expression, node: N
     """``base[index]``: an element of an array or a part of an object, with its declared type."""
     base = settled(base)
     kind = base.type.kind
+    if kind == "jsonb":
+        return a.call("op_->", [base, index], node)
     if kind not in ("array", "object", "undefined"):
         if index.type.kind == "text" and _is_part_of_column(base):
             raise ColumnUnknown(f"Column {printed(node)} unknown")

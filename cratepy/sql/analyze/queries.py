@@ -32,7 +32,7 @@ from cratepy.sql.analyze.typing import cast_to, common
 from cratepy.sql.parse import tree
 
 #: Types that have no order.
-UNORDERED_KINDS = frozenset({"array", "object", "geo_point", "geo_shape", "float_vector", "json", "record"})
+UNORDERED_KINDS = frozenset({"array", "object", "geo_point", "geo_shape", "float_vector", "json", "jsonb", "record"})
 
 
 @dataclass(frozen=True, slots=True)

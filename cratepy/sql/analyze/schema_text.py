@@ -36,7 +36,7 @@ def stored_text(node: tree.Node, text: str, start: int) -> str:
     """The expression's text with column names quoted. ``start`` is where the text begins in the statement."""
     pieces: list[str] = []
     place = 0
-    for position in sorted({name.start - start for name in _names(node) if name.start >= start}):
+    for position in sorted({name.start - start for name in column_references(node) if name.start >= start}):
         found = _IDENTIFIER.match(text, position)
         if found is None or position < place:
             continue
@@ -50,7 +50,7 @@ def stored_text(node: tree.Node, text: str, start: int) -> str:
 
 def names_in(text: str) -> frozenset[str]:
     """The columns that a stored text names."""
-    return frozenset(name.parts[-1] for name in _names(_parsed(text)))
+    return frozenset(name.parts[-1] for name in column_references(_parsed(text)))
 
 
 def shown_text(text: str) -> str:
@@ -63,7 +63,7 @@ def renamed_text(text: str, old: str, new: str) -> str:
     pieces: list[str] = []
     place = 0
     offset = len(_SELECT)
-    named = (name for name in _names(_parsed(text)) if name.parts[-1] == old)
+    named = (name for name in column_references(_parsed(text)) if name.parts[-1] == old)
     for position in sorted({name.start - offset for name in named}):
         found = _IDENTIFIER.match(text, position)
         assert found is not None, f"no name at {position} of {text}"
@@ -82,7 +82,7 @@ def first_name_offset(node: tree.Node, text: str) -> int:
     The first identifier of the text that is spelled like the name is it, unless it stands inside a string or is a function
     of the same name; then nothing is quoted.
     """
-    names = sorted((name for name in _names(node) if name.start >= 0), key=lambda name: name.start)
+    names = sorted((name for name in column_references(node) if name.start >= 0), key=lambda name: name.start)
     if not names:
         return 0
     first = names[0]
@@ -96,7 +96,7 @@ def first_name_offset(node: tree.Node, text: str) -> int:
     return first.start + len(text)
 
 
-def _names(node: Any) -> list[tree.Name]:
+def column_references(node: Any) -> list[tree.Name]:
     found: list[tree.Name] = []
     stack: list[Any] = [node]
     while stack:

@@ -27,7 +27,8 @@ from dataclasses import field, replace
 import msgspec
 
 from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, UnsupportedFeature
-from cratepy.model.expressions import Aggregate, Column, Expression, SortKey, Window
+from cratepy.functions import registry
+from cratepy.model.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window
 from cratepy.model.relations import (
     Aggregation,
     Filter,
@@ -41,6 +42,7 @@ from cratepy.model.relations import (
     output_columns,
 )
 from cratepy.model.schema import TableDefinition
+from cratepy.model.types import BOOLEAN
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply
@@ -78,6 +80,8 @@ class Clauses:
     sets: list[Item] = field(default_factory=list)
     group_keys: list[tuple[Expression, str]] = field(default_factory=list)
     having: Expression | None = None
+    #: The condition of QUALIFY or of DISTINCT ON, which is asked after the window functions.
+    qualify: Expression | None = None
     has_aggregate: bool = False
     has_window: bool = False
     is_grouped: bool = False
@@ -100,6 +104,10 @@ def analyze_select(
     _group_by(clauses, select)
     _having(clauses, select, windows)
     _order_by(clauses, order_by, windows)
+    if select.qualify is not None:
+        _qualify(clauses, select.qualify, windows)
+    if select.distinct_on:
+        _distinct_on(clauses, select.distinct_on, windows)
     # From here on no expression is analyzed any more, so the scans know their columns.
     relation = source.relation()
     if where is not None:
@@ -242,6 +250,46 @@ def _order_by(clauses: Clauses, order_by: tuple[tree.SortItem, ...], windows: di
             clauses.is_grouped = True
 
 
+def _qualify(clauses: Clauses, condition: tree.Node, windows: dict[str, tree.WindowDef]) -> None:
+    """A name in it is a column of FROM or else an alias of the select list."""
+    scope = clauses.source.scope
+    given = {name for source in scope.sources for name in source.names()}
+    aliases = {out.alias: out.expression for out in clauses.outputs if out.alias and out.alias not in given}
+    scope = replace(scope, merged=aliases | scope.merged)
+    a = ExpressionAnalyzer(clauses.context, scope, place="QUALIFY", allows=_EVERYTHING - {"set"}, windows=windows)
+    clauses.qualify = a.condition(condition)
+    _collect(clauses, a)
+    clauses.is_grouped = clauses.is_grouped or a.has_aggregate
+    if not clauses.has_window:
+        raise SQLParseError("QUALIFY needs a window function in its condition or in the select list")
+
+
+def _distinct_on(clauses: Clauses, written: tuple[tree.Node, ...], windows: dict[str, tree.WindowDef]) -> None:
+    """Keep the first row of each group, by ``row_number()``. The expressions are read as those of ORDER BY are."""
+    order, clauses.sort = clauses.sort, []
+    _order_by(clauses, tuple(map(tree.SortItem, written)), windows)
+    groups, clauses.sort = tuple(expression for expression, _ in clauses.sort), order
+    wanted = set(map(key_of, groups))
+    if not wanted.issuperset(key_of(expression) for expression, _ in order[: len(wanted)]):
+        raise SQLParseError("SELECT DISTINCT ON expressions must match initial ORDER BY expressions")
+    keys = tuple(sort_key(expression, item) for expression, item in order)
+    used = (*groups, *(key.expression for key in keys))
+    if clauses.qualify is not None or clauses.sets or any(isinstance(n, Window) for e in used for n in nodes(e)):
+        raise UnsupportedFeature("DISTINCT ON needs a subquery to follow QUALIFY, window functions or table functions")
+    clauses.qualify = is_first(row_number(groups, keys))
+    clauses.has_window = True
+
+
+def row_number(groups: tuple[Expression, ...], order: tuple[SortKey, ...] = ()) -> Window:
+    """The number of a row in its group."""
+    result = registry.resolve_window("row_number", ()).result_type
+    return Window("row_number", (), result, partition_by=groups, order_by=order)
+
+
+def is_first(number: Expression) -> Expression:
+    return Call("op_=", (number, Literal(1, number.type)), BOOLEAN)
+
+
 def _named_output(clauses: Clauses, node: tree.Node) -> Output | None:
     """An output column by its name: aliases come before input columns in ORDER BY."""
     alias = _alias(clauses, node)
@@ -305,6 +353,7 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
         output.expression = replaced(output.expression)
     clauses.sort = [(replaced(expression), item) for expression, item in clauses.sort]
     clauses.having = None if clauses.having is None else replaced(clauses.having)
+    clauses.qualify = None if clauses.qualify is None else replaced(clauses.qualify)
     clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
     operands: dict[int, Expression | None] = {}
     for apply in reversed(clauses.applies):
@@ -380,6 +429,8 @@ def _apart(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingAppl
 def _projected(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> Result:
     relation = _with_windows(clauses, relation) if clauses.has_window else with_applies(relation, clauses.applies)
     relation = _with_sets(clauses, relation)
+    if clauses.qualify is not None:
+        relation = Filter(relation, clauses.qualify)
     context = clauses.context
     items: list[Item] = []
     taken: set[int] = set()
@@ -425,7 +476,7 @@ def _distinct(
     result: Relation = Project(relation, tuple(items))
     passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
     for column in columns:
-        if column.type.kind in UNORDERED_KINDS - {"array", "object"}:
+        if column.type.kind in UNORDERED_KINDS - {"array", "object", "jsonb"}:
             raise UnsupportedFeature(f"Cannot use DISTINCT on column '{column.name}' of type {column.type.name}")
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []
@@ -458,6 +509,7 @@ def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
     for output in clauses.outputs:
         output.expression = replaced(output.expression)
     clauses.sort = [(replaced(expression), item) for expression, item in clauses.sort]
+    clauses.qualify = None if clauses.qualify is None else replaced(clauses.qualify)
     clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
     early: list[PendingApply] = []
     late: list[PendingApply] = []

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.functions.tables import innermost
 from cratepy.limits import ARRAY_DEPTH_MAX
-from cratepy.model.types import ANY_JSON, DataType
+from cratepy.model.types import ANY_JSON, JSON_TEXT_KINDS, DataType
 
 _NOT_STORED: Final = frozenset(
-    {"interval", "time with time zone", "json", "regclass", "regproc", "regtype", "oidvector", "record"}
+    {"interval", "time with time zone", "regclass", "regproc", "regtype", "oidvector", "record"}
 )
 
 
@@ -31,5 +32,7 @@ def check_storable(kind: DataType) -> None:
         if inner.precision is None:
             raise UnsupportedFeature("NUMERIC storage is only supported if precision and scale are specified")
     for field in inner.fields:
+        if innermost(field.type).kind in JSON_TEXT_KINDS:
+            raise UnsupportedFeature(f"A part of an object cannot be of type `{field.type.name}`; use OBJECT(IGNORED)")
         if field.type.kind != "undefined":
             check_storable(field.type)

@@ -52,7 +52,7 @@ from cratepy.sql.parse import statement_tree, tree
 
 #: What a geo_shape may be indexed with in CrateDB. There is no such index here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
-_NO_KEY: Final = frozenset({"object", "geo_point", "geo_shape"})
+_NO_KEY: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb"})
 
 
 def create_table(context: Context, node: statement_tree.CreateTableNode) -> CommandPlan:

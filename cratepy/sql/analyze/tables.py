@@ -6,6 +6,7 @@ is known which columns the scans have to read.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable
 
 from cratepy.errors import ColumnUnknown, RoleUnknown, SQLParseError, UnsupportedFeature
@@ -18,6 +19,7 @@ from cratepy.model.relations import (
     Join,
     OutputColumn,
     Project,
+    ProjectSet,
     RecursiveReference,
     Relation,
     TableFunction,
@@ -32,6 +34,7 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.composed import balanced
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, compare
+from cratepy.sql.analyze.lateral import column_names, lateral_function
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.scope import DerivedSource, Scope, Source, TableSource, WithBinding
 from cratepy.sql.analyze.typing import cast_to
@@ -66,15 +69,31 @@ def analyze_from(
     scope = Scope(parent=parent, with_names=with_names)
     if not tables:
         return FromClause(scope, empty_row)
-    builders = [_analyze_table(context, table, scope) for table in tables]
+    return FromClause(scope, joined(context, _analyze_table(context, tables[0], scope), tables[1:], scope))
+
+
+def joined(context: Context, first: Builder, tables: tuple[tree.TableNode, ...], scope: Scope) -> Builder:
+    """Every row of ``first`` with every row of the tables, which are added to the scope."""
+    steps = [_next_table(context, table, scope) for table in tables]
 
     def build() -> Relation:
-        relation = builders[0]()
-        for builder in builders[1:]:
-            relation = Join("cross", relation, builder(), None)
+        relation = first()
+        for step in steps:
+            relation = step(relation)
         return relation
 
-    return FromClause(scope, build)
+    return build
+
+
+def _next_table(context: Context, table: tree.TableNode, scope: Scope) -> Callable[[Relation], Relation]:
+    lateral = lateral_function(context, table, scope)
+    if lateral is None:
+        right = _analyze_table(context, table, scope)
+        return lambda left: Join("cross", left, right(), None)
+    source, items = lateral
+    _check_alias(scope, source)
+    scope.sources.append(source)
+    return lambda left: ProjectSet(left, items)
 
 
 def _check_alias(scope: Scope, added: Source) -> None:
@@ -206,9 +225,10 @@ def _function(context: Context, table: tree.FunctionTable, scope: Scope) -> Sour
     types = [argument.type for argument in arguments]
     chosen = registry.resolve_table_function(name, types, shown=printed(call))
     cast = tuple(cast_to(context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
-    # A function of one column gives it its own name or the alias, as in PostgreSQL.
-    named = table.alias if table.alias is not None and len(chosen.columns) == 1 else None
-    columns = tuple(OutputColumn(context.next_id(), named or column, kind) for column, kind in chosen.columns)
+    names = column_names(table, [column for column, _ in chosen.columns])
+    columns = tuple(
+        OutputColumn(context.next_id(), n, kind) for n, (_, kind) in zip(names, chosen.columns, strict=True)
+    )
     if table.with_ordinality:
         columns = (*columns, OutputColumn(context.next_id(), "ordinality", BIGINT))
     relation = TableFunction(
@@ -250,9 +270,16 @@ def _join(context: Context, table: tree.JoinTable, scope: Scope) -> Builder:
     before = len(scope.sources)
     left = _analyze_table(context, table.left, scope)
     middle = len(scope.sources)
+    if table.kind == "cross" or (
+        table.kind == "inner" and table.on == tree.BooleanWord(True) and isinstance(table.right, tree.FunctionTable)
+    ):
+        visible = dataclasses.replace(scope, sources=scope.sources[before:])
+        crossed = joined(context, left, (table.right,), visible)
+        for source in visible.sources[middle - before :]:
+            _check_alias(scope, source)
+            scope.sources.append(source)
+        return crossed
     right = _analyze_table(context, table.right, scope)
-    if table.kind == "cross":
-        return lambda: Join("cross", left(), right(), None)
     if table.using:
         condition = _using(context, table, scope, scope.sources[before:middle], scope.sources[middle:])
         return lambda: Join(table.kind, left(), right(), condition)

@@ -19,10 +19,13 @@ from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.expressions import Call, Cast, Column, Expression, Literal, Parameter
 from cratepy.model.types import (
     ANY_JSON,
+    BYTEA,
     DOUBLE,
     INTEGER,
     INTEGER_KINDS,
+    JSON_TEXT_KINDS,
     NUMERIC,
+    OBJECT,
     REAL,
     TEXT,
     TYPE_NAMES,
@@ -84,7 +87,7 @@ def _scalar_type(written: TypeName) -> DataType:
         if not 1 <= arguments[0] <= DOUBLE_BITS_MAX:
             raise SQLParseError(f"Precision of float must be between 1 and {DOUBLE_BITS_MAX} bits: {arguments[0]}")
         return REAL if arguments[0] <= REAL_BITS_MAX else DOUBLE
-    if known.is_timestamp or known.kind in ("time with time zone", "interval"):
+    if known.is_timestamp or known.kind in ("time with time zone", "time without time zone", "interval"):
         return known
     raise SQLParseError(f"The '{written.name}' type doesn't support type parameters.")
 
@@ -125,6 +128,8 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         return _read_as(expression, target)
     if isinstance(expression, Parameter) and source.kind == "undefined":
         return context.typed_parameter(expression, target)
+    if isinstance(expression, Parameter) and source == OBJECT and target.kind in JSON_TEXT_KINDS:
+        return context.retyped(expression, target)  # What a client declares as JSON need not be an object.
     if isinstance(expression, Literal):
         return _cast_literal(expression, target)
     if not registry.can_cast(source, target, explicit=False):
@@ -294,6 +299,8 @@ def comparable(context: Context, left: Expression, right: Expression) -> tuple[E
     """
     if left.type == right.type:
         return left, right
+    if isinstance(right, Parameter) and right.type == BYTEA and isinstance(left, Column) and left.type.kind == "text":
+        return comparable(context, left, context.retyped(right, TEXT))
     left, right = exact_numbers((left, right))
     filled = with_blanks(context, (left, right))
     if filled is not None:
@@ -380,7 +387,7 @@ def _is_held(number: Literal, operand: Expression) -> bool:
 
 
 #: What ``||`` joins with NULL of its own kind.
-_JOINED: Final = frozenset({"text", "character", "array", "object", "json", "undefined"})
+_JOINED: Final = frozenset({"text", "character", "array", "object", "json", "jsonb", "undefined"})
 
 
 def appendable(operand: Expression, other: Expression) -> Expression:

@@ -48,7 +48,7 @@ with _only_modules_asked_for("sqlglot", "sqlglot.expressions"):
 #: The longest that fits is one token. Their types, and those of single characters, say nothing: the grammar looks at texts.
 _OPERATORS: Final = dict.fromkeys(
     (
-        *("::", "||", ">=", "<=", "<>", "!=", "&&", "<<", ">>", "->", "->>", "=>", "@>", "<@"),
+        *("::", "||", ">=", "<=", "<>", "!=", "&&", "<<", ">>", "->", "->>", "=>", "@>", "<@", "#>", "#>>"),
         *("~*", "!~", "!~*", "~~", "~~*", "!~~", "!~~*"),
     ),
     TokenType.UNKNOWN,

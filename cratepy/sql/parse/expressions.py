@@ -1,7 +1,7 @@
 """The grammar of expressions: a cursor in, a node of the tree out.
 
 Precedence, high to low (CrateDB's SqlBaseParser): ``::`` ``[]`` ``.field``; unary ``+ -``; ``^``; ``* / %``; ``+ -``;
-``& | #``; ``||``; ``&&``; predicates (comparison, BETWEEN, IN, LIKE, IS); NOT; AND; OR. Chains of one operator are loops,
+``& | #``; ``||`` and the JSON operators; ``&&``; predicates (comparison, BETWEEN, IN, LIKE, IS); NOT; AND; OR. Chains of one operator are loops,
 so only nesting recurses, and nesting is bounded on the tokens. Special forms of function calls are in ``parse.calls``.
 """
 
@@ -24,14 +24,14 @@ from cratepy.sql.parse.words import FUNCTION_WORDS
 _COMPARISONS: Final = {
     "=": "=", "<>": "<>", "!=": "<>", "<": "<", "<=": "<=", ">": ">", ">=": ">=", "~": "~", "~*": "~*", "!~": "!~",
     "!~*": "!~*", "<<": "<<", "~~": "like", "~~*": "ilike", "!~~": "not like", "!~~*": "not ilike", "@>": "@>", "<@": "<@",
-    "->": "->", "->>": "->>", ">>": ">>",
+    ">>": ">>",
 }  # fmt: skip
 _PREDICATE_WORDS: Final = frozenset(
     {"is", "in", "between", "like", "ilike", "not", "operator", "isnull", "notnull", "collate"}
 )
 _LEVELS: Final[tuple[frozenset[str], ...]] = (
     frozenset({"&&"}),
-    frozenset({"||"}),
+    frozenset({"||", "->", "->>", "#>", "#>>", "?"}),
     frozenset({"&", "|", "#"}),
     frozenset({"+", "-"}),
     frozenset({"*", "/", "%"}),
@@ -206,12 +206,17 @@ def _binary(cursor: Cursor, lowest: int) -> Node:
     chain = 0
     while True:
         level = _LEVEL_OF.get(cursor.key)
-        if level is None or level < lowest:
+        if level is None or level < lowest or (cursor.key == "?" and cursor.peek() in _ITEM_ENDS):
             return node
         chain += 1
         if chain > _CHAIN_MAX:
             raise StatementTooComplex(f"More than {_CHAIN_MAX} operators in a chain")
         operator = cursor.advance()
+        # Two tokens each, because ``?||`` is a parameter before ``||``, and ``#-1`` an exclusive or.
+        if (operator == "?" and cursor.key in ("|", "&")) or (
+            (operator, cursor.key) == ("#", "-") and cursor.peek() in (STRING, "array")
+        ):
+            operator += cursor.advance()
         node = tree.Binary(operator, node, _binary(cursor, level + 1))
 
 

@@ -16,6 +16,7 @@ _ITEM_ENDS: Final = frozenset(
     {"", ")", "from", "where", "group", "having", "order", "limit", "offset", "union", "intersect", "except", "fetch"}
 )
 _JOIN_WORDS: Final = frozenset({"join", "inner", "left", "right", "full", "cross", "natural"})
+_BEHIND_ALIAS: Final = _ITEM_ENDS | _JOIN_WORDS | {",", "on", "using", "window", "returning"}
 
 
 def parse_query(cursor: Cursor) -> Query:
@@ -151,15 +152,12 @@ def _row(cursor: Cursor) -> tuple[Node, ...]:
 
 def _select(cursor: Cursor) -> tree.Select:
     cursor.advance()
-    is_distinct = cursor.take("distinct")
+    distinct_on = _row(cursor) if cursor.take_words("distinct", "on") else ()
+    is_distinct = not distinct_on and cursor.take("distinct")
     if not is_distinct:
         cursor.take("all")
     items = parse_select_items(cursor)
-    tables: list[TableNode] = []
-    if cursor.take("from"):
-        tables.append(_table_expression(cursor))
-        while cursor.take(","):
-            tables.append(_table_expression(cursor))
+    tables = parse_from(cursor) if cursor.take("from") else ()
     where = parse_expression(cursor) if cursor.take("where") else None
     group_by: tuple[Node, ...] = ()
     groups_all = False
@@ -173,7 +171,18 @@ def _select(cursor: Cursor) -> tree.Select:
         windows.append(_named_window(cursor))
         while cursor.take(","):
             windows.append(_named_window(cursor))
-    return tree.Select(items, is_distinct, tuple(tables), where, group_by, groups_all, having, tuple(windows))
+    qualify = parse_expression(cursor) if cursor.take("qualify") else None
+    return tree.Select(
+        items, is_distinct, tables, where, group_by, groups_all, having, tuple(windows), distinct_on, qualify
+    )
+
+
+def parse_from(cursor: Cursor) -> tuple[TableNode, ...]:
+    """The tables behind FROM or USING."""
+    tables = [_table_expression(cursor)]
+    while cursor.take(","):
+        tables.append(_table_expression(cursor))
+    return tuple(tables)
 
 
 def _named_window(cursor: Cursor) -> tuple[str, tree.WindowDef]:
@@ -234,7 +243,9 @@ def _join(cursor: Cursor, left: TableNode) -> TableNode:
 
 def _table(cursor: Cursor) -> TableNode:
     if cursor.key == "lateral" and _is_lateral(cursor.peek(), cursor.peek(2)):
-        raise UnsupportedFeature("LATERAL is not supported")
+        cursor.advance()
+        if cursor.key == "(":
+            raise UnsupportedFeature("LATERAL is not supported for subqueries, only for functions")
     if cursor.key == "(":
         cursor.advance()
         if holds_query(cursor):
@@ -296,6 +307,8 @@ def _alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
     alias = None
     if cursor.take("as"):
         alias = cursor.name()
+    elif cursor.key == "qualify" and cursor.peek() not in _BEHIND_ALIAS:
+        return None, ()
     elif cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
         alias = cursor.advance()
     if alias is not None and cursor.key == "(":

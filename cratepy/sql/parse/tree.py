@@ -346,6 +346,8 @@ class Select(msgspec.Struct, frozen=True):
     groups_all: bool = False
     having: Node | None = None
     windows: tuple[tuple[str, WindowDef], ...] = ()
+    distinct_on: tuple[Node, ...] = ()
+    qualify: Node | None = None
 
 
 class SetNode(msgspec.Struct, frozen=True):

@@ -140,7 +140,7 @@ def _width(data_type: DataType) -> int:
         return 1
     if data_type.is_numeric or data_type.is_timestamp or data_type.kind == "date":
         return 8
-    return 1_000 if data_type.kind in ("array", "object", "geo_shape", "json") else 100
+    return 1_000 if data_type.kind in ("array", "object", "geo_shape", "json", "jsonb", "bytea") else 100
 
 
 def _prune_values(values: Values, needed: Ids) -> Relation:

@@ -1,0 +1,179 @@
+"""What PostgreSQL's JSON functions do to decoded documents (its manual, section 9.16). JSON's null is None here."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+from cratepy.errors import BadRequest, ConversionError
+from cratepy.functions.casts import text_of
+from cratepy.model.canonical_texts import document_text, json_document, jsonb_text
+from cratepy.model.types import JSON_TEXT_KINDS, DataType
+
+#: What a key or an index finds where there is nothing: SQL's NULL.
+MISSING: Final = object()
+
+_INDEX: Final = re.compile(r"\s*[+-]?[0-9]{1,10}")
+_TYPE_NAMES: Final = {dict: "object", list: "array", str: "string", bool: "boolean", type(None): "null"}
+
+
+def document_of(value: Any, data_type: DataType) -> Any:
+    """Any SQL value as a document. Raises ConversionError."""
+    kind = data_type.kind
+    if value is None:
+        return None
+    if kind in JSON_TEXT_KINDS:
+        try:
+            return json_document(value)
+        except ValueError as error:
+            raise ConversionError(f"Cannot cast value `{value[:200]}` to type `json`") from error
+    if data_type.element is not None:
+        return [document_of(item, data_type.element) for item in value]
+    if kind == "record":
+        return {field.name: document_of(part, field.type) for field, part in zip(data_type.fields, value, strict=True)}
+    if data_type.is_numeric and not data_type.is_integer:
+        number = Decimal(text_of(value, data_type).removesuffix("" if kind == "numeric" else ".0"))
+        return number if number.is_finite() else str(number)
+    if data_type.is_timestamp:
+        text = text_of(value, data_type).replace(" ", "T", 1)
+        text = text.rstrip("0").rstrip(".") if "." in text else text
+        return text + "+00:00" if kind == "timestamp with time zone" else text
+    return text_of(value, data_type) if kind in ("date", "interval", "time with time zone") else value
+
+
+def sql_value(document: Any, result: DataType, *, is_jsonb: bool) -> Any:
+    """A document as ``json``, ``jsonb`` or, as ``->>`` gives it, ``text``."""
+    if document is MISSING:
+        return None
+    if result.kind not in JSON_TEXT_KINDS and (result.kind != "text" or document is None or isinstance(document, str)):
+        return document
+    return jsonb_text(document) if is_jsonb else document_text(document)
+
+
+def type_of(document: Any) -> str:
+    return _TYPE_NAMES.get(type(document), "number")
+
+
+def expect(wanted: str, document: Any) -> Any:
+    """The document, if it is of that type. Raises BadRequest."""
+    if type_of(document) != wanted:
+        raise BadRequest(f"Expected a JSON {wanted}, but got a value of type {type_of(document)}")
+    return document
+
+
+def child(document: Any, step: str | int | None) -> Any:
+    """The value of a key, or the element at an index; negative ones count from the end."""
+    if isinstance(document, dict):
+        return document.get(step, MISSING)
+    if isinstance(document, list) and isinstance(step, int) and -len(document) <= step < len(document):
+        return document[step]
+    return MISSING
+
+
+def _step(document: Any, text: str | None) -> Any:
+    return int(text) if isinstance(document, list) and text is not None and _INDEX.fullmatch(text) else text
+
+
+def descendant(document: Any, path: Sequence[str | None]) -> Any:
+    for text in path:
+        document = child(document, _step(document, text))
+    return document
+
+
+def contains(whole: Any, part: Any) -> bool:
+    """``@>``. Only at the top does an array contain a bare scalar."""
+    is_bare = isinstance(whole, list) and not isinstance(part, dict | list)
+    return _contains(whole, [part] if is_bare else part)
+
+
+def _contains(whole: Any, part: Any) -> bool:
+    if type_of(whole) != type_of(part):
+        return False
+    if isinstance(part, dict):
+        return all(key in whole and _contains(whole[key], value) for key, value in part.items())
+    if not isinstance(part, list):
+        return bool(whole == part)
+    scalars = {(type_of(item), item) for item in whole if not isinstance(item, dict | list)}
+    return all(
+        any(_contains(one, item) for one in whole)
+        if isinstance(item, dict | list)
+        else (type_of(item), item) in scalars
+        for item in part
+    )
+
+
+def has_key(document: Any, key: str) -> bool:
+    return key in document if isinstance(document, dict | list) else bool(document == key)
+
+
+def concatenated(left: Any, right: Any) -> Any:
+    if isinstance(left, dict) and isinstance(right, dict):
+        return left | right
+    return [item for side in (left, right) for item in (side if isinstance(side, list) else [side])]
+
+
+def without(document: Any, what: str | int | list[str | None]) -> Any:
+    """``-``: without these keys or strings, or without the element at an index."""
+    if isinstance(what, int):
+        return without_path(expect("array", document), [str(what)])
+    keys = {what} if isinstance(what, str) else set(what)
+    if isinstance(document, list):
+        return [item for item in document if not (isinstance(item, str) and item in keys)]
+    return {key: value for key, value in expect("object", document).items() if key not in keys}
+
+
+def _place(document: Any, path: Sequence[str | None]) -> tuple[Any, Any]:
+    """What the last step of a path is taken in, and that step. Raises BadRequest."""
+    if not isinstance(document, dict | list):
+        raise BadRequest("A JSON scalar has no paths")
+    if None in path:
+        raise BadRequest("A JSON path must not have a NULL")
+    if not path:
+        return MISSING, None
+    parent = descendant(document, path[:-1])
+    step = _step(parent, path[-1])
+    if isinstance(parent, list) and not isinstance(step, int):
+        raise BadRequest(f"'{step}' is no index of a JSON array")
+    return parent, step
+
+
+def without_path(document: Any, path: Sequence[str | None]) -> Any:
+    parent, step = _place(document, path)
+    if child(parent, step) is not MISSING:
+        del parent[step]
+    return document
+
+
+def with_value(document: Any, path: Sequence[str | None], value: Any, creates: bool = True) -> Any:
+    """``jsonb_set``."""
+    parent, step = _place(document, path)
+    if child(parent, step) is MISSING:
+        return with_inserted(document, path, value) if creates else document
+    parent[step] = value
+    return document
+
+
+def with_inserted(document: Any, path: Sequence[str | None], value: Any, is_after: bool = False) -> Any:
+    """``jsonb_insert``."""
+    parent, step = _place(document, path)
+    if isinstance(parent, list):
+        parent.insert(max(0, (step + len(parent) if step < 0 else step) + is_after), value)
+    elif isinstance(parent, dict):
+        if step in parent:
+            raise BadRequest(f"The key '{step}' exists already; jsonb_set replaces its value")
+        parent[step] = value
+    return document
+
+
+def without_nulls(document: Any) -> Any:
+    if isinstance(document, dict):
+        return {key: without_nulls(value) for key, value in document.items() if value is not None}
+    return list(map(without_nulls, document)) if isinstance(document, list) else document
+
+
+def object_of_pairs(keys: Sequence[Any], values: Sequence[Any]) -> dict[str, Any]:
+    if None in keys:
+        raise BadRequest("A key of a JSON object must not be NULL")
+    return {key if isinstance(key, str) else document_text(key): value for key, value in zip(keys, values, strict=True)}

@@ -1,0 +1,126 @@
+"""Functions of ``bytea`` and ``time``, and containment of arrays.
+
+A declaration named ``_<type>_<function>`` takes the place of that function where an argument has the type (:func:`registry.overload`).
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Callable
+from typing import Any, Final
+
+from cratepy.errors import BadRequest, NotUtf8
+from cratepy.functions.operators import array_depth
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.tables import flattened, innermost
+from cratepy.functions.values import order_key
+from cratepy.model.canonical_texts import DAY_MICROS, bytea_bytes, bytea_text, time_micros, time_text
+from cratepy.model.types import BYTEA, TIME, DataType
+
+_READ: Final[dict[DataType, Callable[[str], Any]]] = {BYTEA: bytea_bytes, TIME: time_micros}
+_WRITE: Final[dict[DataType, Callable[[Any], str]]] = {
+    BYTEA: bytea_text,
+    TIME: lambda micros: time_text(micros % DAY_MICROS),
+}
+
+
+def _declared(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+    """``compute`` takes and gives ``bytea`` as bytes, and ``time`` as microseconds."""
+
+    def row_of(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+        def row(*values: Any) -> Any:
+            answer = compute(*(_READ[t](v) if t in _READ else v for v, t in zip(values, arguments, strict=True)))
+            return _WRITE[result](answer) if result in _WRITE else answer
+
+        return row
+
+    return Declaration(name=name, signatures=signatures(*types.split("; ")), row_of=row_of)
+
+
+def _substring(data: bytes, start: int, count: int | None = None) -> bytes:
+    if count is not None and count < 0:
+        raise BadRequest("negative substring length not allowed")
+    return data[max(start - 1, 0) : None if count is None else max(start - 1 + count, 0)]
+
+
+def _byte(data: bytes, index: int) -> int:
+    if not 0 <= index < len(data):
+        raise BadRequest(f"index {index} out of valid range, 0..{len(data) - 1}")
+    return data[index]
+
+
+def _encoded(data: bytes, name: str) -> str:
+    match name.lower():
+        case "hex":
+            return data.hex()
+        case "base64":
+            return base64.b64encode(data).decode()
+        case "escape":
+            return "".join(chr(byte) if 0 < byte < 128 else f"\\{byte:03o}" for byte in data.replace(b"\\", b"\\\\"))
+    raise BadRequest(f"Encoding format '{name}' is not supported: hex, base64 and escape are")
+
+
+def _converted(value: str | bytes, encoding: str) -> str | bytes:
+    codec = encoding.lower().replace("-", "")
+    if codec not in ("utf8", "latin1"):
+        raise BadRequest(f"Encoding '{encoding}' is not supported: UTF8 and LATIN1 are")
+    try:
+        return value.encode(codec) if isinstance(value, str) else value.decode(codec)
+    except UnicodeError as error:
+        raise NotUtf8(str(error)) from error
+
+
+def _time_plus(micros: int, other: list[int] | int) -> int:
+    """With an interval a time, with a date a timestamp."""
+    return micros + other[2] * 1000 if isinstance(other, list) else other + micros // 1000
+
+
+def _time_minus(micros: int, other: list[int] | int) -> int | list[int]:
+    return micros - other[2] * 1000 if isinstance(other, list) else [0, 0, round((micros - other) / 1000)]
+
+
+def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool]:
+    leaf, depth = innermost(arguments[0]), array_depth(arguments[0])
+
+    def key(item: Any) -> Any:
+        return (
+            repr(order_key(item, leaf))
+            if isinstance(item, dict | list) or leaf.kind == "jsonb"
+            else order_key(item, leaf)
+        )
+
+    def contains(whole: list[Any], part: list[Any]) -> bool:
+        known = {key(item) for item in flattened(whole, depth) if item is not None}
+        return all(item is not None and key(item) in known for item in flattened(part, depth))
+
+    return contains
+
+
+def _contained_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any, Any], bool]:
+    contains = _contains_row(arguments, result)
+    return lambda part, whole: contains(whole, part)
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    *(_declared(f"_bytea_{name}", "bytea -> integer", len) for name in ("length", "octet_length")),
+    *(
+        _declared(f"_bytea_{name}", "bytea,integer -> bytea; bytea,integer,integer -> bytea", _substring)
+        for name in ("substr", "substring")
+    ),
+    _declared("_bytea_op_||", "bytea,bytea -> bytea", bytes.__add__),
+    _declared("_bytea_encode", "bytea,text -> text", _encoded),
+    _declared("_bytea_md5", "bytea -> text", lambda data: hashlib.md5(data, usedforsecurity=False).hexdigest()),
+    _declared("sha256", "bytea -> bytea", lambda data: hashlib.sha256(data).digest()),
+    _declared("get_byte", "bytea,integer -> integer", _byte),
+    _declared("convert_from", "bytea,text -> text", _converted),
+    _declared("convert_to", "text,text -> bytea", _converted),
+    _declared("_time_op_+", "time,interval -> time; time,date -> timestamp", _time_plus),
+    _declared("_time_op_-", "time,interval -> time; time,time -> interval", _time_minus),
+    _declared("_time_extract_hour", "time -> integer", lambda micros: micros // 3_600_000_000),
+    _declared("_time_extract_minute", "time -> integer", lambda micros: micros // 60_000_000 % 60),
+    _declared("_time_extract_second", "time -> integer", lambda micros: micros // 1_000_000 % 60),
+    _declared("_time_extract_epoch", "time -> double", lambda micros: micros / 1_000_000),
+    Declaration(name="_array_op_@>", signatures=signatures("E[],E[] -> boolean"), row_of=_contains_row),
+    Declaration(name="_array_op_<@", signatures=signatures("E[],E[] -> boolean"), row_of=_contained_row),
+)

@@ -1,0 +1,52 @@
+"""JSON aggregates, which are ``array_agg`` and a conversion, and whole rows as arguments (``row_to_json(t)``)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import ColumnUnknown, FunctionUnknown
+from cratepy.sql.analyze.naming import printed
+from cratepy.sql.analyze.scope import Scope, is_called
+from cratepy.sql.parse import tree
+
+replace = msgspec.structs.replace
+
+#: Name → number of arguments.
+_AGGREGATES: Final = {"json_agg": 1, "jsonb_agg": 1, "json_object_agg": 2, "jsonb_object_agg": 2}
+JSON_CALLS: Final = frozenset({*_AGGREGATES, "to_json", "to_jsonb", "row_to_json"})
+
+
+def plain_json_call(node: tree.Function, scope: Scope) -> tree.Function:
+    """One of ``JSON_CALLS`` in terms of declared functions."""
+    name = node.name[-1]
+    arguments = tuple(_whole_row(argument, scope) for argument in node.arguments)
+    if name not in _AGGREGATES:
+        return replace(node, arguments=arguments)
+    if len(arguments) != _AGGREGATES[name]:
+        raise FunctionUnknown(f"Unknown function: {printed(node)}")
+    kind = name.partition("_")[0]
+    finish = f"_{kind}_of_items"
+    if len(arguments) == 2:
+        finish, arguments = f"_{kind}_of_pairs", (tree.Function(("json_build_array",), arguments),)
+    return tree.Function((finish,), (replace(node, name=("array_agg",), arguments=arguments),))
+
+
+def _whole_row(node: tree.Node, scope: Scope) -> tree.Node:
+    """An object of all columns if the node names a relation and no column; else the node."""
+    relation = node.qualifier if isinstance(node, tree.Star) else node.parts if isinstance(node, tree.Name) else ()
+    if not relation or not any(is_called(source, relation) for source in scope.sources):
+        return node
+    if isinstance(node, tree.Name) and _is_column(node, scope):
+        return node
+    pairs = [(tree.StringWord(name), tree.Name((*relation, name))) for name, _ in scope.star(relation)]
+    return tree.Function(("_whole_row",), tuple(part for pair in pairs for part in pair))
+
+
+def _is_column(node: tree.Name, scope: Scope) -> bool:
+    try:
+        scope.resolve(node.parts)
+    except ColumnUnknown:
+        return False
+    return True

@@ -1,0 +1,67 @@
+"""Table functions in FROM whose arguments name the tables before them: ``FROM t, unnest(t.tags) AS tag``.
+
+Such a function is computed for each row, as one in the select list is.
+"""
+
+from __future__ import annotations
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.functions import registry
+from cratepy.model.expressions import Call, Column, Expression, Literal
+from cratepy.model.relations import Item, Values
+from cratepy.model.types import BIGINT, INTEGER, TEXT
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.schema_text import column_references
+from cratepy.sql.analyze.scope import DerivedSource, Scope
+from cratepy.sql.analyze.typing import cast_to
+from cratepy.sql.analyze.walk import column_ids
+from cratepy.sql.parse import tree
+
+
+def column_names(table: tree.FunctionTable, declared: list[str]) -> list[str]:
+    """The only column of a function is called as its alias, as in PostgreSQL; the ``value`` of JSON functions keeps its name."""
+    return [table.alias] if table.alias is not None and len(declared) == 1 and declared != ["value"] else declared
+
+
+def lateral_function(
+    context: Context, table: tree.TableNode, scope: Scope
+) -> tuple[DerivedSource, tuple[Item, ...]] | None:
+    """The columns of such a function and the items of the ProjectSet that computes them; None for any other table."""
+    if not isinstance(table, tree.FunctionTable) or not isinstance(written := table.call, tree.Function):
+        return None
+    if not registry.is_table_function(".".join(written.name)) or not column_references(written):
+        return None
+    a = ExpressionAnalyzer(context, scope, place="a function in FROM", allows=frozenset({"set"}))
+    row = a.analyze(written)
+    call = a.sets[0].expression
+    if a.applies or len(a.sets) > 1 or not column_ids(call):
+        return None
+    assert isinstance(call, Call)
+    declared = registry.resolve_table_function(call.function, [argument.type for argument in call.arguments]).columns
+    values: list[Expression] = [row]
+    if len(declared) > 1:
+        values = [Call("subscript", (row, Literal(name, TEXT)), kind) for name, kind in declared]
+    names = column_names(table, [name for name, _ in declared])
+    if table.with_ordinality:
+        a.sets.append(Item(context.next_id(), "ordinality", _positions(call)))
+        values.append(cast_to(context, Column(a.sets[-1].id, "ordinality", INTEGER), BIGINT))
+        names.append("ordinality")
+    alias = table.alias or written.name[-1]
+    if len(table.columns) > len(names):
+        raise SQLParseError(
+            f'table "{alias}" has {len(names)} columns available but {len(table.columns)} columns specified'
+        )
+    names[: len(table.columns)] = table.columns
+    columns = tuple(zip(names, values, strict=True))
+    return DerivedSource(Values(rows=(), columns=()), columns, alias, is_function=True), tuple(a.sets)
+
+
+def _positions(call: Call) -> Call:
+    """A set function that counts the rows of the call from 1."""
+    one, array = Literal(1, INTEGER), call.arguments[0]
+    if call.function == "unnest" and array.type.element == call.type:
+        return Call("generate_subscripts", (array, one), INTEGER)
+    if "_array_elements" in call.function:
+        return Call("generate_series", (one, Call(f"{array.type.kind}_array_length", (array,), INTEGER)), INTEGER)
+    raise UnsupportedFeature("WITH ORDINALITY of a lateral function is supported for the elements of one array only")

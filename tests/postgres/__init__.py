@@ -1,0 +1,1 @@
+"""What PostgreSQL has and CrateDB has not, held against PostgreSQL's own answers."""

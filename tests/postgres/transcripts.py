@@ -1,0 +1,45 @@
+"""Scripts of one statement a line, each with PostgreSQL's answer below it: rows, a count of changed rows, or ERROR.
+
+``python -m tests.postgres.transcripts`` writes the answers anew, by Debian's PostgreSQL.
+"""
+
+from pathlib import Path
+
+import psycopg
+
+SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.sql"))
+ANSWER = "--> "
+
+
+def answer(connection, statement, *, binary):
+    try:
+        cursor = connection.execute(statement, binary=binary, prepare=False)
+    except psycopg.Error as error:
+        print(statement, "\n   ", error)  # pytest shows it if the transcripts differ
+        return "INTERNAL ERROR" if error.sqlstate in (None, "XX000") else "ERROR"
+    if cursor.description is not None:
+        return repr(cursor.fetchall())
+    return cursor.statusmessage if cursor.statusmessage.startswith(("INSERT", "UPDATE", "DELETE", "MERGE")) else None
+
+
+def transcript(dsn, script, *, binary=False):
+    """The lines of the script with the answers of this server."""
+    lines = []
+    with psycopg.connect(dsn, autocommit=True, options="-c search_path=scripted -c timezone=UTC") as connection:
+        connection.execute("CREATE SCHEMA scripted")
+        for line in script.read_text().splitlines():
+            if not line.startswith(ANSWER):
+                lines.append(line)
+                found = answer(connection, line, binary=binary) if line and not line.startswith("--") else None
+                if found is not None:
+                    lines.append(ANSWER + found)
+        connection.execute("DROP SCHEMA scripted CASCADE")
+    return lines
+
+
+if __name__ == "__main__":
+    from benchmarks.common import postgres_server
+
+    with postgres_server() as postgres:
+        for path in SCRIPTS:
+            path.write_text("\n".join(transcript(postgres.dsn, path)) + "\n")
