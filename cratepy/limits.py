@@ -654,3 +654,6 @@ RETENTION_WATCH_S: Final = 1.0
 JSONB_DEPTH_MAX: Final = 200
 #: A jsonb number with a larger exponent keeps it, instead of being written out.
 JSONB_PLAIN_EXPONENT_MAX: Final = 400
+#: What a statement keeps in memory between two of its steps: the rows that a MERGE changes, the RETURNING of a WITH.
+STEP_ROWS_MAX: Final = 100_000
+STEP_BYTES_MAX: Final = 16 * 2**20

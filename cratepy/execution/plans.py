@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, assert_never
 
 from cratepy.clock import Clock
 from cratepy.errors import UnsupportedFeature
+from cratepy.execution.chains import run_chain
 from cratepy.execution.commands.alter_cluster import Steering
 from cratepy.execution.commands.passwords import run_role
 from cratepy.execution.commands.statements import Killer, explain, run_command, wants_no_rows
@@ -17,6 +18,7 @@ from cratepy.execution.writes.copy_to import Exporter
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.expressions import Expression
 from cratepy.model.plan import (
+    ChainPlan,
     ClosePlan,
     ClusterPlan,
     CommandPlan,
@@ -96,6 +98,8 @@ class PlanExecutor:
                 return await self._writes.update(plan, context)
             case DeletePlan():
                 return await (self._truncate if plan.refreshes else self._writes.delete)(plan, context)
+            case ChainPlan():
+                return await self._chain(plan, compiled, context)
             case CopyFromPlan():
                 return await self._writes.copy_from(plan, context)
             case CopyToPlan():
@@ -152,6 +156,18 @@ class PlanExecutor:
                 raise AssertionError(f"{type(plan).__name__} is the session's")
             case _:
                 assert_never(plan)
+
+    async def _chain(self, plan: ChainPlan, compiled: CompiledStatement, context: StatementContext) -> Result:
+        async def run(step: Plan, given: StatementContext) -> Result:
+            return await (
+                self._run_query(step, given) if isinstance(step, QueryPlan) else self.execute(step, compiled, given)
+            )
+
+        last = plan.steps[-1]
+        if plan.merge is not None and not isinstance(last, QueryPlan):
+            # A target row that the join does not see would be inserted again.
+            await self._writes.refresh(RefreshPlan(tables=(last.table_uuid,)))
+        return await run_chain(plan, context, run)
 
     async def _truncate(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Delete every row written up to now, and let searches see it at once."""

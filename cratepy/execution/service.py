@@ -58,6 +58,7 @@ from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import value_of
 from cratepy.model.expressions import Expression
 from cratepy.model.plan import (
+    ChainPlan,
     CompiledStatement,
     CopyFromPlan,
     CopyToPlan,
@@ -268,7 +269,7 @@ class ExecutionService:
         if self._cluster.has_master:
             return
         match plan:
-            case InsertPlan() | UpdatePlan() | DeletePlan() | CopyFromPlan():
+            case InsertPlan() | UpdatePlan() | DeletePlan() | CopyFromPlan() | ChainPlan():
                 await self._cluster.require_master()
             case CopyToPlan() if self._cluster.refuses_reads:
                 await self._cluster.require_master()

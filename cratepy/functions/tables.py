@@ -179,6 +179,13 @@ TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
         doc="the words of the SQL dialect and whether they are reserved",
     ),
     TableFunctionDeclaration(
+        name="_rows",
+        signatures=signatures("record[] -> record"),
+        columns=lambda arguments, _result: tuple((field.name, field.type) for field in innermost(arguments[0]).fields),
+        rows=lambda values, _types: map(tuple, values[0] or ()),
+        doc="the rows that an earlier step of the statement has given",
+    ),
+    TableFunctionDeclaration(
         name="empty_row",
         signatures=signatures("-> record"),
         columns=lambda _arguments, _result: (),

@@ -130,6 +130,8 @@ class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     assignments: tuple[Item, ...] = ()
+    #: The WHERE of DO UPDATE, over the same columns.
+    condition: Item | None = None
 
 
 class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_only=True):
@@ -433,6 +435,18 @@ class NoOperationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="noop", kw
     rowcount: int = 0
 
 
+class ChainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="chain", kw_only=True):
+    """MERGE, or changes in a WITH: steps that run one after the other.
+
+    The rows of step ``i`` are parameter ``first_parameter + i`` of the steps behind it. ``merge`` is the step that joins the source of a
+    MERGE with its target; its first column is the target's ``_id``, and the steps behind it are counted together.
+    """
+
+    steps: tuple[QueryPlan | InsertPlan | UpdatePlan | DeletePlan, ...]
+    first_parameter: int
+    merge: int | None = None
+
+
 Plan = (
     QueryPlan
     | InsertPlan
@@ -464,6 +478,7 @@ Plan = (
     | FetchPlan
     | ClosePlan
     | ExplainPlan
+    | ChainPlan
     | NoOperationPlan
 )
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cratepy.model.plan import (
+    ChainPlan,
     CopyToPlan,
     CreateTableAsPlan,
     DeclarePlan,
@@ -30,6 +31,9 @@ def searched_tables(plan: Plan) -> Iterator[tuple[str, str]]:
             yield from _of_query(plan)
         case InsertPlan(query=QueryPlan() as query):
             yield from _of_query(query)
+        case ChainPlan():
+            for step in plan.steps:
+                yield from searched_tables(step)
         case CreateTableAsPlan():
             yield from searched_tables(plan.insert)
         case UpdatePlan() | DeletePlan():

@@ -31,10 +31,12 @@ from cratepy.model.expressions import Expression
 from cratepy.model.masking import masked
 from cratepy.model.names import SUPERUSER
 from cratepy.model.plan import (
+    ChainPlan,
     CommandPlan,
     CompiledStatement,
     CopyFromPlan,
     CopyToPlan,
+    CreateTableAsPlan,
     DeletePlan,
     FetchPlan,
     InsertPlan,
@@ -65,7 +67,7 @@ from cratepy.sql.session_view import SessionView
 
 #: Plans of which executions with other parameters can be run as one bulk.
 BULK_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan)
-_WRITE_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan, CopyFromPlan, CommandPlan)
+_WRITE_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan, CopyFromPlan, CommandPlan, ChainPlan, CreateTableAsPlan)
 #: Statements whose texts may name passwords and keys.
 _PLANS_WITH_SECRETS: Final = (RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
 #: Settings that may change a plan; only these are shown to the compiler and part of the cache's key.
@@ -315,6 +317,11 @@ class Session:
             self._written[plan.table_uuid] = set()
             if len(self._written) > limits.SESSION_WRITTEN_TABLES_MAX:
                 del self._written[next(iter(self._written))]
+        elif isinstance(plan, CreateTableAsPlan):
+            self._note_write(plan.insert)
+        elif isinstance(plan, ChainPlan):
+            for step in plan.steps:
+                self._note_write(step)
 
     async def execute_bulk(
         self, compiled: CompiledStatement, parameter_rows: Sequence[Sequence[Any]], *, stops_at_error: bool = False

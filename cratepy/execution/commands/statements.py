@@ -81,6 +81,7 @@ from cratepy.model.commands import (
 )
 from cratepy.model.partitions import tables_with_shards
 from cratepy.model.plan import (
+    ChainPlan,
     CommandPlan,
     CopyFromPlan,
     CopyToPlan,
@@ -347,7 +348,7 @@ def classification(plan: Plan) -> str:
             return "SELECT"
         case InsertPlan():
             return "INSERT"
-        case UpdatePlan():
+        case UpdatePlan() | ChainPlan():
             return "UPDATE"
         case DeletePlan():
             return "DELETE"

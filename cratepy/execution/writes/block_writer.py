@@ -306,6 +306,8 @@ class BlockWriter:
         )
         for position, error in changed.errors.items():
             outcome.errors[places[duplicates[position]]] = error
+        left_alone = changed.read - changed.written - changed.missing - changed.errors.keys()
+        outcome.skipped.update(places[duplicates[position]] for position in left_alone)
         outcome.pieces.extend(
             WrittenRows(
                 positions=[places[duplicates[p]] for p in piece.positions],

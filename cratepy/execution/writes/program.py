@@ -66,6 +66,8 @@ class Changes:
     assignments: tuple[Item, ...]
     generated: tuple[Item, ...]
     checks: tuple[Item, ...]
+    #: Rows for which it is not true stay as they are.
+    condition: Item | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,7 +111,9 @@ def insert_program(
         defaults=plan.defaults,
         generated=plan.generated,
         checks=plan.checks,
-        conflict=None if conflict is None else Changes(conflict.assignments, plan.generated, plan.checks),
+        conflict=None
+        if conflict is None
+        else Changes(conflict.assignments, plan.generated, plan.checks, conflict.condition),
         overwrites=overwrites,
         new_columns=plan.new_columns,
     )
@@ -239,7 +243,7 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
     change = None
     if plan.conflict is not None and plan.conflict.assignments:
         change = row_change(Changes(plan.conflict.assignments, plan.generated, plan.checks), layout)
-        if change is None:
+        if change is None or plan.conflict.condition is not None:
             return None
     return RowInsert(
         layout=layout,

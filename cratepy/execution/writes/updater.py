@@ -146,6 +146,8 @@ class Updater:
                 layout = self._layouts.of(definition)
                 found = await self.read_rows(candidates, now, layout, outcome)
                 found = self.still_wanted(candidates, found, context)
+                if changes.condition is not None and found.positions:
+                    found = self._satisfying(changes.condition, found, others, context, outcome)
                 if not found.positions:
                     continue
                 block, grown = changed_rows(
@@ -270,6 +272,20 @@ class Updater:
             raise errors[min(errors)]
         dropped = {i for i, is_true in zip(changed, holds.to_pylist(), strict=True) if is_true is not True}
         return found.kept([i for i in range(len(found.positions)) if i not in dropped])
+
+    def _satisfying(
+        self,
+        condition: Item,
+        found: ReadRows,
+        others: Mapping[int, pa.Array],
+        context: StatementContext,
+        outcome: UpdateOutcome,
+    ) -> ReadRows:
+        errors: dict[int, CrateError] = {}
+        columns = found.columns | _taken(others, found.positions)
+        (holds,) = evaluate(self._engine, (condition,), columns, len(found.positions), context, errors)
+        outcome.errors.update({found.positions[row]: error for row, error in errors.items()})
+        return found.kept([row for row, is_true in enumerate(holds.to_pylist()) if is_true])
 
     async def _write(
         self,

@@ -14,6 +14,7 @@ from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.types import BYTEA, TEXT, DataType, array_of
 from cratepy.sql.analyze import changes, copies, ddl, exports, inserts, sessions, shows, snapshots
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyze.chains import chain
 from cratepy.sql.analyze.context import Context, Fold
 from cratepy.sql.analyze.copy_streams import copy_stream
 from cratepy.sql.analyze.missing import missing_object
@@ -87,6 +88,8 @@ def _statement(
             return changes.update(context, node), "UPDATE"
         case statement_tree.DeleteNode():
             return changes.delete(context, node), "TRUNCATE TABLE" if node.is_truncate else "DELETE"
+        case statement_tree.MergeNode() | statement_tree.WithNode():
+            return chain(context, node, parsed.parameters)
         case statement_tree.CopyFromNode():
             return copies.copy_from(context, node), "COPY"
         case statement_tree.CopyStreamNode():

@@ -9,13 +9,14 @@ from cratepy.errors import (
     VersioningValidation,
 )
 from cratepy.model.expressions import Call, Cast, Column, Expression, conjuncts
-from cratepy.model.relations import Filter, Item, OutputColumn, Project
+from cratepy.model.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
 from cratepy.model.schema import TableDefinition
 from cratepy.model.subcolumns import split_path
 from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.scope import Scope, TableSource
+from cratepy.sql.analyze.selects import is_first, row_number
 from cratepy.sql.analyze.statements import (
     SEQ_NO_USAGE,
     VERSION_USAGE,
@@ -23,7 +24,7 @@ from cratepy.sql.analyze.statements import (
     AnalyzedQuery,
     AnalyzedUpdate,
 )
-from cratepy.sql.analyze.tables import with_applies
+from cratepy.sql.analyze.tables import Builder, joined, with_applies
 from cratepy.sql.analyze.targets import assignment, highest_oid, returned_columns, returning_items
 from cratepy.sql.analyze.walk import column_ids, nodes
 from cratepy.sql.parse import statement_tree, tree
@@ -38,6 +39,7 @@ def update(context: Context, node: statement_tree.UpdateNode) -> AnalyzedUpdate:
     table = context.catalog.table(node.name, "UPDATE")
     context.start_ids_above(highest_oid(table))
     scope, source = schema_text.table_scope(context, table, node.alias)
+    join = joined(context, source.relation, node.tables, scope) if node.tables else None
     assignments: list[Item] = []
     a = ExpressionAnalyzer(context, scope, place="SET")
     for target, value in node.assignments:
@@ -52,7 +54,7 @@ def update(context: Context, node: statement_tree.UpdateNode) -> AnalyzedUpdate:
     for item in assignments:
         if "[" in item.name and table.column(item.name) is None:
             source.find(item.name[: item.name.index("[")])
-    find = _find(context, table, source, where, a, needed)
+    find = _find(context, table, source, join, where, a, needed)
     return AnalyzedUpdate(
         table_uuid=table.uuid,
         table=table.name,
@@ -70,9 +72,10 @@ def delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:
     table = context.catalog.table(node.name, "DELETE")
     context.start_ids_above(highest_oid(table))
     scope, source = schema_text.table_scope(context, table, node.alias)
+    join = joined(context, source.relation, node.tables, scope) if node.tables else None
     where = _where(context, scope, node.where)
     returning = returning_items(context, table, node.returning, source)
-    find = _find(context, table, source, where, None, [item.expression for item in returning])
+    find = _find(context, table, source, join, where, None, [item.expression for item in returning])
     return AnalyzedDelete(
         table_uuid=table.uuid,
         table=table.name,
@@ -95,6 +98,7 @@ def _find(
     context: Context,
     table: TableDefinition,
     source: TableSource,
+    join: Builder | None,
     where: tuple[Expression, list[Any]] | None,
     values: ExpressionAnalyzer | None,
     needed: list[Expression],
@@ -114,9 +118,16 @@ def _find(
             source.find(column.name)
     read = {scanned.id for scanned in source.used.values()}
     where_only = column_ids(where[0]) - ids if where is not None else set()
-    relation = source.relation()
+    relation = source.relation() if join is None else join()
+    others = [] if join is None else [column for column in output_columns(relation) if column.id in ids - read]
     if where is not None:
         relation = Filter(with_applies(relation, where[1]), where[0])
+    if join is not None:
+        # A row with several partners is changed once, with any of them, as in PostgreSQL.
+        row_id = source.find_system("_id")[0]
+        number = Item(context.next_id(), "row_number", row_number((row_id,)))
+        numbered = WindowCalculation(relation, (number,))
+        relation = Filter(numbered, is_first(Column(number.id, number.name, number.expression.type)))
     computed = [] if values is None else values.applies
     relation = with_applies(relation, computed)
     columns: list[OutputColumn] = []
@@ -129,6 +140,7 @@ def _find(
         if scanned.name not in _VERSION_COLUMNS and scanned.id in read and scanned.id not in where_only
     ]
     columns += [OutputColumn(apply.id, apply.name, apply.type) for apply in computed]
+    columns += others
     items = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
     return AnalyzedQuery(relation=Project(relation, items), columns=tuple(columns), tables=tuple(context.tables))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
@@ -11,6 +11,9 @@ from cratepy.model.expressions import Expression, Parameter
 from cratepy.model.types import UNDEFINED, DataType
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.session_view import SessionView
+
+if TYPE_CHECKING:
+    from cratepy.sql.analyze.scope import WithBinding
 
 #: Computes deterministic calls of constants (``execution.engine.constants.fold``).
 Fold = Callable[[Sequence[Expression]], list[Expression]]
@@ -40,6 +43,8 @@ class Context:
         #: A function asks for names or definitions by oid.
         self.reads_catalog = False
         self.view_depth = 0
+        #: The names of a WITH that stands before an INSERT, UPDATE or DELETE.
+        self.with_names: dict[str, WithBinding] = {}
         self._expansions = 0
         self._ids = 0
         self._untyped = 0

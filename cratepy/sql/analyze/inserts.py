@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import functools
 
+import msgspec
+
 from cratepy.errors import (
     ColumnUnknown,
     NotNullViolation,
@@ -13,7 +15,7 @@ from cratepy.errors import (
 from cratepy.model.expressions import Column, Expression, Literal
 from cratepy.model.plan import ConflictAction, InsertPlan
 from cratepy.model.relations import Item, OutputColumn, Project, Relation
-from cratepy.model.schema import NEW_COLUMN_IDS, TableDefinition
+from cratepy.model.schema import NEW_COLUMN_IDS, TableDefinition, primary_key_name
 from cratepy.model.subcolumns import split_path
 from cratepy.model.types import UNDEFINED, DataType, Field, is_open, stored_common_type
 from cratepy.sql.analyze import schema_text
@@ -43,6 +45,10 @@ from cratepy.sql.parse import statement_tree, tree
 def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
     table = context.catalog.table(node.name, "INSERT")
     context.start_ids_above(highest_oid(table))
+    if node.query is None and node.rows is None:
+        given = tuple(tree.Name((column.name,)) for column in table.columns if column.generated_sql is None)
+        row = (tree.DefaultWord(),) * len(given)
+        node = msgspec.structs.replace(node, columns=given, query=tree.Query(tree.ValuesNode((row,))))
     targets = target_names(table, node.columns)
     types = [_target_type(table, name) for name in targets]
     _check_key_given(table, targets)
@@ -80,8 +86,10 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
         targets=targets,
         rows=rows,
         columns_data=columns_data,
-        conflict=None if node.conflict is None else _conflict(context, table, added, node.conflict),
-        returning=returning_items(context, table, node.returning, None),
+        conflict=None if node.conflict is None else _conflict(context, table, added, node.conflict, node.alias),
+        returning=returning_items(
+            context, table, node.returning, schema_text.table_scope(context, table, node.alias)[1]
+        ),
         defaults=schema_text.defaults(context, table, targets),
         generated=schema_text.generated(context, table),
         checks=schema_text.checks(context, table),
@@ -184,7 +192,7 @@ def _rows(
     width = len(values.rows[0])
     if any(len(row) != width for row in values.rows):
         raise SQLParseError("VALUES lists must all be the same length")
-    a = ExpressionAnalyzer(context, Scope(), place="VALUES")
+    a = ExpressionAnalyzer(context, Scope(with_names=context.with_names), place="VALUES")
     rows: list[tuple[Expression, ...]] = []
     for number, row in enumerate(values.rows, 1):
         rows.append(
@@ -247,7 +255,7 @@ def _source_query(
     written: tree.Query,
 ) -> AnalyzedQuery:
     """The query with its columns cast to the targets."""
-    result = analyze_query(context, written, parent=None, with_names={})
+    result = analyze_query(context, written, parent=None, with_names=context.with_names)
     names = tuple(column.name for column in result.columns)
     if len(names) != len(targets):
         _check_width(table, targets, len(names), names)
@@ -279,7 +287,11 @@ def _source_query(
 
 
 def _conflict(
-    context: Context, table: TableDefinition, added: tuple[Field, ...], written: statement_tree.OnConflict
+    context: Context,
+    table: TableDefinition,
+    added: tuple[Field, ...],
+    written: statement_tree.OnConflict,
+    alias: str | None,
 ) -> ConflictAction:
     names = [node.parts[-1] if isinstance(node, tree.Name) else printed(node) for node in written.columns]
     for name in names:
@@ -290,21 +302,22 @@ def _conflict(
             f"Conflict target ({', '.join(names)}) did not match the primary key columns "
             f"([{', '.join(table.primary_key)}])"
         )
+    if written.constraint is not None and not (table.primary_key and written.constraint == primary_key_name(table)):
+        raise SQLParseError(f"Conflict target {written.constraint} is not the primary key of {table.name}")
     if written.assignments is None:
         return ConflictAction()
-    if not written.columns:
+    if not written.columns and written.constraint is None:
         raise SQLParseError("ON CONFLICT <conflict_target> is not allowed to be empty for DO UPDATE")
-    scope, _ = schema_text.table_scope(context, table)
+    scope, _ = schema_text.table_scope(context, table, alias)
     excluded: tuple[tuple[str, Expression], ...] = tuple(
         (column.name, Column(-column.oid, column.name, column.type)) for column in table.columns
     )
     scope.excluded = dict(excluded)
     for place, new in enumerate(added):
         scope.excluded[new.name] = Column(-(NEW_COLUMN_IDS + place), new.name, new.type)
-    items: list[Item] = []
-    for target, node in written.assignments:
-        a = ExpressionAnalyzer(context, scope, place="SET")
-        items.append(assignment(context, table, a, target, node))
-        if a.applies:
-            raise UnsupportedFeature("Subqueries are not supported in ON CONFLICT DO UPDATE SET")
-    return ConflictAction(assignments=tuple(items))
+    a = ExpressionAnalyzer(context, scope, place="SET")
+    items = tuple(assignment(context, table, a, target, node) for target, node in written.assignments)
+    condition = None if written.where is None else Item(context.next_id(), "condition", a.condition(written.where))
+    if a.applies:
+        raise UnsupportedFeature("Subqueries are not supported in ON CONFLICT DO UPDATE SET")
+    return ConflictAction(assignments=items, condition=condition)

@@ -47,7 +47,7 @@ def analyze_query(
     context: Context, query: tree.Query, *, parent: Scope | None, with_names: dict[str, WithBinding]
 ) -> Result:
     """The query in the scope around it."""
-    names = _bind_with(query, with_names, parent)
+    names = bind_with(query, with_names, parent)
     body = query.body
     if isinstance(body, tree.Select):
         from cratepy.sql.analyze.selects import analyze_select  # each holds the other
@@ -60,7 +60,7 @@ def analyze_query(
     return _limited(context, result, query)
 
 
-def _bind_with(query: tree.Query, around: dict[str, WithBinding], parent: Scope | None) -> dict[str, WithBinding]:
+def bind_with(query: tree.Query, around: dict[str, WithBinding], parent: Scope | None) -> dict[str, WithBinding]:
     if not query.with_items:
         return around
     names = dict(around)

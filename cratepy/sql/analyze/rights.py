@@ -70,6 +70,8 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.InsertNode()
             | statement_tree.UpdateNode()
             | statement_tree.DeleteNode()
+            | statement_tree.MergeNode()
+            | statement_tree.WithNode()
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
         ):

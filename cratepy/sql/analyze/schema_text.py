@@ -145,7 +145,7 @@ def table_scope(context: Context, definition: TableDefinition, alias: str | None
         None if alias is not None else definition.name.schema,
         by_oid=True,
     )
-    return Scope(sources=[source]), source
+    return Scope(sources=[source], with_names=context.with_names), source
 
 
 def default_expression(context: Context, text: str, target: DataType) -> Expression:

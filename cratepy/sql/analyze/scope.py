@@ -13,7 +13,7 @@ from dataclasses import field
 import msgspec
 
 from cratepy.errors import AmbiguousColumn, ColumnUnknown, RelationUnknown, SQLParseError
-from cratepy.model.expressions import Column, Expression, Literal, OuterColumn
+from cratepy.model.expressions import Column, Expression, Literal, OuterColumn, Parameter
 from cratepy.model.names import DEFAULT_SCHEMA
 from cratepy.model.oids import system_relation_oids
 from cratepy.model.relations import (
@@ -178,6 +178,8 @@ class WithBinding:
     parent: Scope | None = None
     is_recursive: bool = False
     reference: tuple[tuple[str, DataType], ...] | None = None
+    #: The rows that an earlier step of the statement has given: an array of records.
+    rows: Parameter | None = None
 
 
 @dataclass(slots=True)

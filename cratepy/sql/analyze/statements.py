@@ -84,6 +84,17 @@ class AnalyzedDelete(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[OutputColumn, ...] | None
 
 
+ChainStep = AnalyzedQuery | AnalyzedInsert | AnalyzedUpdate | AnalyzedDelete
+
+
+class AnalyzedChain(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of ChainPlan."""
+
+    steps: tuple[ChainStep, ...]
+    first_parameter: int
+    merge: int | None = None
+
+
 class AnalyzedCopyFrom(msgspec.Struct, frozen=True, kw_only=True):
     plan: CopyFromPlan
     columns: tuple[OutputColumn, ...] | None
@@ -128,6 +139,7 @@ AnalyzedStatement = (
     | AnalyzedCreateTableAs
     | AnalyzedUpdate
     | AnalyzedDelete
+    | AnalyzedChain
     | AnalyzedCopyFrom
     | AnalyzedCopyTo
     | AnalyzedExplain

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from cratepy.errors import ColumnUnknown, RoleUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
+from cratepy.functions.tables import innermost
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.names import SUPERUSER
 from cratepy.model.relations import (
@@ -169,6 +170,13 @@ def _with_name(context: Context, table: tree.TableName, binding: WithBinding) ->
 
     alias = table.alias if table.alias is not None else table.parts[0]
     item = binding.item
+    if binding.rows is not None:
+        fields = innermost(binding.rows.type).fields
+        if not fields:
+            raise UnsupportedFeature(f'WITH query "{item.name}" does not have a RETURNING clause')
+        columns = tuple(OutputColumn(context.next_id(), field.name, field.type) for field in fields)
+        given = TableFunction(function="_rows", arguments=(binding.rows,), columns=columns)
+        return _from_columns(given, _renamed(columns, item.columns, item.name), alias, None, table.columns)
     if binding.reference is not None:
         columns = tuple(OutputColumn(context.next_id(), name, kind) for name, kind in binding.reference)
         return _from_columns(RecursiveReference(item.name, columns), columns, alias, None, table.columns)

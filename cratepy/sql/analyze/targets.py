@@ -188,15 +188,12 @@ def _assigned(
 
 
 def returning_items(
-    context: Context, table: TableDefinition, items: tuple[tree.SelectItem, ...], source: TableSource | None
+    context: Context, table: TableDefinition, items: tuple[tree.SelectItem, ...], source: TableSource
 ) -> tuple[Item, ...]:
     """RETURNING over columns by oid."""
     if not items:
         return ()
-    if source is None:
-        scope, _ = schema_text.table_scope(context, table)
-    else:
-        scope = Scope(sources=[source])
+    scope = Scope(sources=[source])
     a = ExpressionAnalyzer(context, scope, place="RETURNING")
     found: list[Item] = []
     for item in items:

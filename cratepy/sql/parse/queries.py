@@ -37,13 +37,19 @@ def parse_query(cursor: Cursor) -> Query:
     return Query(body, tuple(with_items), is_recursive, order_by, limit, offset)
 
 
-def _with_item(cursor: Cursor) -> tree.WithItem:
+def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...]]:
+    """``name (columns) AS (``."""
     name = cursor.name()
     columns = _names(cursor) if cursor.key == "(" else ()
     cursor.expect("as")
     if not cursor.take_words("not", "materialized"):
         cursor.take("materialized")
     cursor.expect("(")
+    return name, columns
+
+
+def _with_item(cursor: Cursor) -> tree.WithItem:
+    name, columns = parse_with_head(cursor)
     query = parse_query(cursor)
     cursor.expect(")")
     return tree.WithItem(name, columns, query)

@@ -9,7 +9,7 @@ from typing import Literal
 
 import msgspec
 
-from cratepy.sql.parse.tree import Node, Query, SelectItem, TypeName
+from cratepy.sql.parse.tree import Node, Query, SelectItem, TableNode, TypeName, WithItem
 
 
 class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,6 +128,9 @@ class OnConflict(msgspec.Struct, frozen=True):
 
     columns: tuple[Node, ...]
     assignments: tuple[tuple[Node, Node], ...] | None
+    where: Node | None = None
+    #: ON CONSTRAINT, instead of columns.
+    constraint: str | None = None
 
 
 class LiteralRows(msgspec.Struct, frozen=True):
@@ -139,11 +142,14 @@ class LiteralRows(msgspec.Struct, frozen=True):
 
 
 class InsertNode(msgspec.Struct, frozen=True, kw_only=True):
+    """With neither ``query`` nor ``rows`` it is DEFAULT VALUES."""
+
     name: tuple[str, ...]
     columns: tuple[Node, ...] = ()
     query: Query | None = None
     rows: LiteralRows | None = None
     conflict: OnConflict | None = None
+    alias: str | None = None
     returning: tuple[SelectItem, ...] = ()
 
 
@@ -152,6 +158,7 @@ class UpdateNode(msgspec.Struct, frozen=True, kw_only=True):
     alias: str | None
     assignments: tuple[tuple[Node, Node], ...]
     where: Node | None
+    tables: tuple[TableNode, ...] = ()
     returning: tuple[SelectItem, ...] = ()
 
 
@@ -160,6 +167,7 @@ class DeleteNode(msgspec.Struct, frozen=True, kw_only=True):
     alias: str | None
     where: Node | None
     returning: tuple[SelectItem, ...] = ()
+    tables: tuple[TableNode, ...] = ()
     #: TRUNCATE: the rows written since the last refresh, too.
     is_truncate: bool = False
 
@@ -412,6 +420,43 @@ class ReadPublicationNode(msgspec.Struct, frozen=True):
     request: Node
 
 
+ChangeNode = InsertNode | UpdateNode | DeleteNode
+
+
+class MergeBranch(msgspec.Struct, frozen=True, kw_only=True):
+    """WHEN [NOT] MATCHED. ``action``: insert, update, delete, nothing; ``columns`` and ``values`` are what it writes."""
+
+    is_matched: bool
+    condition: Node | None
+    action: str
+    columns: tuple[Node, ...] = ()
+    values: tuple[Node, ...] = ()
+
+
+class MergeNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: tuple[str, ...]
+    alias: str | None
+    source: TableNode
+    on: Node
+    branches: tuple[MergeBranch, ...]
+
+
+class ChangingItem(msgspec.Struct, frozen=True):
+    """``name AS (DELETE … RETURNING …)``."""
+
+    name: str
+    columns: tuple[str, ...]
+    change: ChangeNode
+
+
+class WithNode(msgspec.Struct, frozen=True):
+    """A statement with WITH in which something changes rows."""
+
+    items: tuple[WithItem | ChangingItem, ...]
+    is_recursive: bool
+    statement: Query | ChangeNode | MergeNode
+
+
 ReplicationStatement = (
     PublicationNode | CreateSubscriptionNode | AlterSubscriptionNode | DropReplicationNode | ReadPublicationNode
 )
@@ -457,6 +502,8 @@ Statement = (
     | CreateSnapshotNode
     | DropSnapshotNode
     | RestoreSnapshotNode
+    | MergeNode
+    | WithNode
     | ReplicationStatement
 )
 

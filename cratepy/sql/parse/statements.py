@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cratepy.errors import UnsupportedFeature
-from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse import statement_tree
 from cratepy.sql.parse.alter_tables import parse_alter_table
 from cratepy.sql.parse.analyzers import parse_create_analyzer, parse_drop_analyzer
+from cratepy.sql.parse.changes import parse_delete, parse_insert, parse_merge, parse_truncate, parse_update, parse_with
 from cratepy.sql.parse.columns import parse_like, parse_settings, parse_table_elements, parse_tables
 from cratepy.sql.parse.copies import parse_copy
-from cratepy.sql.parse.expressions import parse_expression, parse_list, parse_value, starts_query
+from cratepy.sql.parse.expressions import parse_list, parse_value
 from cratepy.sql.parse.missing import parse_missing
 from cratepy.sql.parse.publications import (
     parse_alter_replication,
@@ -19,7 +19,7 @@ from cratepy.sql.parse.publications import (
     parse_drop_replication,
     parse_read_publication,
 )
-from cratepy.sql.parse.queries import parse_qualified_name, parse_query, parse_select_items
+from cratepy.sql.parse.queries import parse_qualified_name, parse_query
 from cratepy.sql.parse.roles import parse_alter_role, parse_create_role, parse_drop_role, parse_privileges
 from cratepy.sql.parse.session_statements import (
     parse_alter_cluster,
@@ -58,7 +58,7 @@ def parse_statement(cursor: Cursor) -> Statement:
 
 
 def _statement(cursor: Cursor) -> Statement:
-    if cursor.key == "(" or cursor.key in ("select", "with", "values", "table"):
+    if cursor.key == "(" or cursor.key in ("select", "values", "table"):
         return parse_query(cursor)
     parse = _STATEMENTS.get(cursor.key)
     if parse is None:
@@ -213,113 +213,6 @@ def _alter(cursor: Cursor) -> Statement:
     return parse_alter_table(cursor)
 
 
-# --- DML -------------------------------------------------------------------------------------------------------------
-
-
-def _insert(cursor: Cursor) -> Statement:
-    cursor.advance()
-    cursor.expect("into")
-    name = parse_qualified_name(cursor)
-    columns: tuple[Node, ...] = ()
-    if cursor.key == "(" and not starts_query(cursor):
-        cursor.advance()
-        columns = tuple(_target(cursor))
-        cursor.expect(")")
-    if not starts_query(cursor):
-        raise cursor.error("expecting {'SELECT', 'WITH', 'VALUES', '('}")
-    query = parse_query(cursor)
-    conflict, returning = parse_insert_tail(cursor)
-    return statement_tree.InsertNode(name=name, columns=columns, query=query, conflict=conflict, returning=returning)
-
-
-def _target(cursor: Cursor) -> list[Node]:
-    targets = [parse_value(cursor)]
-    while cursor.take(","):
-        targets.append(parse_value(cursor))
-    return targets
-
-
-def parse_insert_tail(cursor: Cursor) -> tuple[statement_tree.OnConflict | None, tuple[tree.SelectItem, ...]]:
-    """ON CONFLICT and RETURNING."""
-    conflict = None
-    if cursor.take_words("on", "conflict"):
-        columns: tuple[Node, ...] = ()
-        if cursor.take("("):
-            columns = parse_list(cursor)
-            cursor.expect(")")
-        cursor.expect("do")
-        if cursor.take("nothing"):
-            conflict = statement_tree.OnConflict(columns, None)
-        else:
-            cursor.expect("update")
-            cursor.expect("set")
-            conflict = statement_tree.OnConflict(columns, _assignments(cursor))
-    return conflict, _returning(cursor)
-
-
-def _returning(cursor: Cursor) -> tuple[tree.SelectItem, ...]:
-    if not cursor.take("returning"):
-        return ()
-    items = parse_select_items(cursor)
-    if not items:
-        raise cursor.error()
-    return items
-
-
-def _assignments(cursor: Cursor) -> tuple[tuple[Node, Node], ...]:
-    assignments = [_assignment(cursor)]
-    while cursor.take(","):
-        assignments.append(_assignment(cursor))
-    return tuple(assignments)
-
-
-def _assignment(cursor: Cursor) -> tuple[Node, Node]:
-    target = parse_value(cursor)
-    cursor.expect("=")
-    return target, parse_expression(cursor)
-
-
-def _update(cursor: Cursor) -> Statement:
-    cursor.advance()
-    name = parse_qualified_name(cursor)
-    alias = _dml_alias(cursor, "set")
-    cursor.expect("set")
-    assignments = _assignments(cursor)
-    where = parse_expression(cursor) if cursor.take("where") else None
-    return statement_tree.UpdateNode(
-        name=name, alias=alias, assignments=assignments, where=where, returning=_returning(cursor)
-    )
-
-
-def _delete(cursor: Cursor) -> Statement:
-    cursor.advance()
-    cursor.expect("from")
-    name = parse_qualified_name(cursor)
-    alias = _dml_alias(cursor, "where")
-    where = parse_expression(cursor) if cursor.take("where") else None
-    return statement_tree.DeleteNode(name=name, alias=alias, where=where, returning=_returning(cursor))
-
-
-def _truncate(cursor: Cursor) -> Statement:
-    cursor.advance()
-    cursor.take("table")
-    cursor.take("only")
-    names = [table.name for table in parse_tables(cursor)]
-    if len(names) > 1:
-        raise UnsupportedFeature("TRUNCATE takes one table at a time")
-    for ending in (("continue", "identity"), ("restart", "identity"), ("cascade",), ("restrict",)):
-        cursor.take_words(*ending)
-    return statement_tree.DeleteNode(name=names[0], alias=None, where=None, is_truncate=True)
-
-
-def _dml_alias(cursor: Cursor, following: str) -> str | None:
-    if cursor.take("as"):
-        return cursor.name()
-    if cursor.is_name() and cursor.key not in (following, "returning"):
-        return cursor.name()
-    return None
-
-
 # --- the rest --------------------------------------------------------------------------------------------------------
 
 
@@ -368,10 +261,12 @@ def _analyze(cursor: Cursor) -> Statement:
 
 
 _STATEMENTS: Final[dict[str, Callable[[Cursor], Statement]]] = {
-    "insert": _insert,
-    "update": _update,
-    "delete": _delete,
-    "truncate": _truncate,
+    "insert": parse_insert,
+    "update": parse_update,
+    "delete": parse_delete,
+    "truncate": parse_truncate,
+    "merge": parse_merge,
+    "with": parse_with,
     "create": _create,
     "drop": _drop,
     "alter": _alter,

@@ -19,6 +19,7 @@ from cratepy.errors import NO_MASTER, NoMaster, ShardUnavailable, UnsupportedFea
 from cratepy.functions.partition_filters import names_partitions_only
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.plan import (
+    ChainPlan,
     CreateTableAsPlan,
     DeclarePlan,
     DeletePlan,
@@ -36,6 +37,7 @@ from cratepy.model.types import TEXT
 from cratepy.records import dataclass
 from cratepy.sql.analyze.statements import (
     SEQ_NO_USAGE,
+    AnalyzedChain,
     AnalyzedCopyFrom,
     AnalyzedCopyTo,
     AnalyzedCreateTableAs,
@@ -111,6 +113,8 @@ def _planned(statement: AnalyzedStatement, around: Surroundings) -> Planned:
             return Planned(_update(statement, around), statement.columns)
         case AnalyzedDelete():
             return Planned(_delete(statement, around), statement.columns)
+        case AnalyzedChain():
+            return _chain(statement, around)
         case AnalyzedCopyFrom():
             return Planned(statement.plan, statement.columns)
         case AnalyzedCopyTo():
@@ -130,6 +134,13 @@ def _planned(statement: AnalyzedStatement, around: Surroundings) -> Planned:
             return Planned(statement.plan, statement.columns)
         case _:
             assert_never(statement)
+
+
+def _chain(statement: AnalyzedChain, around: Surroundings) -> Planned:
+    planned = [plan_statement(step, around) for step in statement.steps]
+    steps = tuple(one.plan for one in planned if isinstance(one.plan, QueryPlan | InsertPlan | UpdatePlan | DeletePlan))
+    plan = ChainPlan(steps=steps, first_parameter=statement.first_parameter, merge=statement.merge)
+    return Planned(plan, planned[-1].columns if statement.merge is None else None)
 
 
 def plan_readable(

@@ -1,0 +1,82 @@
+"""Runs the steps of a MERGE, or of a WITH that changes rows. They are not atomic: what a step has written stays if a later one fails."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import CardinalityViolation, CircuitBreaking, CrateError, ShardUnavailable, StaleRouting
+from cratepy.execution.results import Result
+from cratepy.execution.rows.executor import rows_of_batch
+from cratepy.model.plan import ChainPlan, DeletePlan, InsertPlan, Plan, QueryPlan, StatementContext, UpdatePlan
+from cratepy.model.relations import OutputColumn
+from cratepy.model.types import DataType, Field, array_of
+
+RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
+
+
+async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) -> Result:
+    """The result of the last step; of a MERGE, the number of rows changed."""
+    values, types = context.parameters[: plan.first_parameter], context.parameter_types[: plan.first_parameter]
+    counts: list[int] = []
+    for place, step in enumerate(plan.steps):
+        context = msgspec.structs.replace(context, parameters=values, parameter_types=types)
+        try:
+            await _check_size(step, context, run)
+            result = await run(step, context)
+            counts.append(0 if isinstance(step, QueryPlan) else abs(result.rowcount))
+            rows = await all_rows(result)
+        except (CrateError, StaleRouting) as error:
+            if not any(counts):
+                raise
+            # StaleRouting would have the whole statement repeated.
+            kind = type(error) if isinstance(error, CrateError) else ShardUnavailable
+            raise kind(f"{error} (earlier steps of the statement have changed {sum(counts)} rows)") from error
+        if place == plan.merge:
+            ids = [row[0] for row in rows if row[0] is not None]
+            if len(set(ids)) < len(ids):
+                raise CardinalityViolation("MERGE command cannot affect row a second time")
+        record = DataType("record", fields=tuple(Field(column.name, column.type) for column in result.columns or ()))
+        values, types = (*values, rows), (*types, array_of(record))
+    if plan.merge is not None:
+        return Result(rowcount=sum(counts[plan.merge :]))
+    return result if result.columns is None else Result(columns=result.columns, rows=rows)
+
+
+async def _check_size(step: Plan, context: StatementContext, run: RunStep) -> None:
+    """Read the rows that a step would change and return, so that too many are refused before any is changed."""
+    if isinstance(step, InsertPlan | UpdatePlan | DeletePlan) and step.returning:
+        query = step.query if isinstance(step, InsertPlan) else step.find
+        if query is not None:
+            await all_rows(await run(query, context))
+
+
+async def all_rows(result: Result) -> list[tuple[Any, ...]]:
+    """The whole result as SQL values. Raises CircuitBreaking."""
+    if result.rows is not None or result.columns is None:
+        return result.rows or []
+    rows: list[tuple[Any, ...]] = []
+    size = 0
+    try:
+        while (batch := await result.receive()) is not None:
+            part, part_size = await trio.to_thread.run_sync(_decoded, batch, result.columns)
+            rows += part
+            size += part_size
+            if len(rows) > limits.STEP_ROWS_MAX or size > limits.STEP_BYTES_MAX:
+                raise CircuitBreaking(
+                    f"A step of this statement has more than {limits.STEP_ROWS_MAX} rows or "
+                    f"{limits.STEP_BYTES_MAX // 2**20} MiB to keep in memory; run it for fewer rows at a time"
+                )
+    finally:
+        await result.aclose()
+    return rows
+
+
+def _decoded(batch: pa.RecordBatch, columns: tuple[OutputColumn, ...]) -> tuple[list[tuple[Any, ...]], int]:
+    rows = list(rows_of_batch(batch, columns))
+    return rows, len(msgspec.json.encode(rows))

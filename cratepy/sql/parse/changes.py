@@ -1,0 +1,210 @@
+"""The grammar of statements that change rows: INSERT, UPDATE, DELETE, TRUNCATE, MERGE, and WITH around them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.columns import parse_tables
+from cratepy.sql.parse.expressions import parse_expression, parse_list, parse_value, starts_query
+from cratepy.sql.parse.queries import parse_from, parse_qualified_name, parse_query, parse_select_items, parse_with_head
+from cratepy.sql.parse.statement_tree import Statement
+from cratepy.sql.parse.tokens import Cursor
+from cratepy.sql.parse.tree import Node
+
+
+def parse_insert(cursor: Cursor) -> statement_tree.InsertNode:
+    cursor.advance()
+    cursor.expect("into")
+    name = parse_qualified_name(cursor)
+    alias = cursor.name() if cursor.take("as") else None
+    columns: tuple[Node, ...] = ()
+    if cursor.key == "(" and not starts_query(cursor):
+        cursor.advance()
+        columns = tuple(_target(cursor))
+        cursor.expect(")")
+    query = None
+    if columns or not cursor.take_words("default", "values"):
+        if not starts_query(cursor):
+            raise cursor.error("expecting {'SELECT', 'WITH', 'VALUES', '('}")
+        query = parse_query(cursor)
+    conflict, returning = parse_insert_tail(cursor)
+    return statement_tree.InsertNode(
+        name=name, alias=alias, columns=columns, query=query, conflict=conflict, returning=returning
+    )
+
+
+def _target(cursor: Cursor) -> list[Node]:
+    targets = [parse_value(cursor)]
+    while cursor.take(","):
+        targets.append(parse_value(cursor))
+    return targets
+
+
+def parse_insert_tail(cursor: Cursor) -> tuple[statement_tree.OnConflict | None, tuple[tree.SelectItem, ...]]:
+    """ON CONFLICT and RETURNING."""
+    conflict = None
+    if cursor.take_words("on", "conflict"):
+        constraint = cursor.name() if cursor.take_words("on", "constraint") else None
+        columns = _in_parentheses(cursor) if cursor.key == "(" and constraint is None else ()
+        cursor.expect("do")
+        if cursor.take("nothing"):
+            conflict = statement_tree.OnConflict(columns, None, None, constraint)
+        else:
+            cursor.expect("update")
+            cursor.expect("set")
+            assignments = _assignments(cursor)
+            where = parse_expression(cursor) if cursor.take("where") else None
+            conflict = statement_tree.OnConflict(columns, assignments, where, constraint)
+    return conflict, _returning(cursor)
+
+
+def _returning(cursor: Cursor) -> tuple[tree.SelectItem, ...]:
+    if not cursor.take("returning"):
+        return ()
+    items = parse_select_items(cursor)
+    if not items:
+        raise cursor.error()
+    return items
+
+
+def _assignments(cursor: Cursor) -> tuple[tuple[Node, Node], ...]:
+    assignments = _assignment(cursor)
+    while cursor.take(","):
+        assignments += _assignment(cursor)
+    return tuple(assignments)
+
+
+def _assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
+    """``a = 1`` or ``(a, b) = (1, 2)``."""
+    target = parse_value(cursor)
+    cursor.expect("=")
+    value = parse_expression(cursor)
+    if not isinstance(target, tree.RowNode):
+        return [(target, value)]
+    if not isinstance(value, tree.RowNode) or len(value.items) != len(target.items):
+        raise SQLParseError(f"An assignment to {len(target.items)} columns needs a list of as many values")
+    return list(zip(target.items, value.items, strict=True))
+
+
+def parse_update(cursor: Cursor) -> statement_tree.UpdateNode:
+    cursor.advance()
+    name = parse_qualified_name(cursor)
+    alias = _dml_alias(cursor, "set")
+    cursor.expect("set")
+    assignments = _assignments(cursor)
+    tables = parse_from(cursor) if cursor.take("from") else ()
+    where = parse_expression(cursor) if cursor.take("where") else None
+    return statement_tree.UpdateNode(
+        name=name, alias=alias, assignments=assignments, tables=tables, where=where, returning=_returning(cursor)
+    )
+
+
+def parse_delete(cursor: Cursor) -> statement_tree.DeleteNode:
+    cursor.advance()
+    cursor.expect("from")
+    name = parse_qualified_name(cursor)
+    alias = _dml_alias(cursor, "where")
+    tables = parse_from(cursor) if cursor.take("using") else ()
+    where = parse_expression(cursor) if cursor.take("where") else None
+    return statement_tree.DeleteNode(name=name, alias=alias, tables=tables, where=where, returning=_returning(cursor))
+
+
+def parse_truncate(cursor: Cursor) -> Statement:
+    cursor.advance()
+    cursor.take("table")
+    cursor.take("only")
+    names = [table.name for table in parse_tables(cursor)]
+    if len(names) > 1:
+        raise UnsupportedFeature("TRUNCATE takes one table at a time")
+    for ending in (("continue", "identity"), ("restart", "identity"), ("cascade",), ("restrict",)):
+        cursor.take_words(*ending)
+    return statement_tree.DeleteNode(name=names[0], alias=None, where=None, is_truncate=True)
+
+
+def _dml_alias(cursor: Cursor, following: str) -> str | None:
+    if cursor.take("as"):
+        return cursor.name()
+    if cursor.is_name() and cursor.key not in (following, "returning"):
+        return cursor.name()
+    return None
+
+
+def parse_merge(cursor: Cursor) -> statement_tree.MergeNode:
+    cursor.advance()
+    cursor.expect("into")
+    name, alias = parse_qualified_name(cursor), _dml_alias(cursor, "using")
+    cursor.expect("using")
+    source, *others = parse_from(cursor)
+    if others or isinstance(source, tree.JoinTable):
+        raise UnsupportedFeature("The source of a MERGE is one relation; put a join into a subquery")
+    cursor.expect("on")
+    on = parse_expression(cursor)
+    branches = [_merge_branch(cursor)]
+    while cursor.key == "when":
+        branches.append(_merge_branch(cursor))
+    return statement_tree.MergeNode(name=name, alias=alias, source=source, on=on, branches=tuple(branches))
+
+
+def _merge_branch(cursor: Cursor) -> statement_tree.MergeBranch:
+    cursor.expect("when")
+    is_matched = not cursor.take("not")
+    cursor.expect("matched")
+    condition = parse_expression(cursor) if cursor.take("and") else None
+    cursor.expect("then")
+    action = cursor.key
+    columns: tuple[Node, ...] = ()
+    values: tuple[Node, ...] = ()
+    if cursor.take_words("do", "nothing"):
+        action = "nothing"
+    elif not is_matched:
+        cursor.expect("insert")
+        columns = _in_parentheses(cursor) if cursor.key == "(" else ()
+        cursor.expect("values")
+        values = _in_parentheses(cursor)
+    elif cursor.take_words("update", "set"):
+        columns, values = zip(*_assignments(cursor), strict=True)
+    elif not cursor.take("delete"):
+        raise cursor.error("expecting {'UPDATE', 'DELETE', 'DO'}")
+    return statement_tree.MergeBranch(
+        is_matched=is_matched, condition=condition, action=action, columns=columns, values=values
+    )
+
+
+def _in_parentheses(cursor: Cursor) -> tuple[Node, ...]:
+    cursor.expect("(")
+    items = parse_list(cursor)
+    cursor.expect(")")
+    return items
+
+
+_CHANGES: Final[dict[str, Callable[[Cursor], statement_tree.ChangeNode]]] = {
+    "insert": parse_insert,
+    "update": parse_update,
+    "delete": parse_delete,
+}
+
+
+def parse_with(cursor: Cursor) -> Statement:
+    """A statement that begins with WITH; a plain query if nothing in it changes rows."""
+    cursor.advance()
+    is_recursive = cursor.take("recursive")
+    items: list[tree.WithItem | statement_tree.ChangingItem] = []
+    while not items or cursor.take(","):
+        name, columns = parse_with_head(cursor)
+        if cursor.key in _CHANGES:
+            items.append(statement_tree.ChangingItem(name, columns, _CHANGES[cursor.key](cursor)))
+        else:
+            items.append(tree.WithItem(name, columns, parse_query(cursor)))
+        cursor.expect(")")
+    if cursor.key == "with":
+        raise cursor.error()
+    statement = _CHANGES.get(cursor.key, parse_query)(cursor) if cursor.key != "merge" else parse_merge(cursor)
+    queries = tuple(item for item in items if isinstance(item, tree.WithItem))
+    if isinstance(statement, tree.Query) and len(queries) == len(items):
+        return msgspec.structs.replace(statement, with_items=queries, is_recursive=is_recursive)
+    return statement_tree.WithNode(tuple(items), is_recursive, statement)
