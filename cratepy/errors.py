@@ -529,6 +529,24 @@ class CursorIsForwardOnly(SQLParseError):
     sqlstate = "55000"
 
 
+class ReadOnlyTransaction(SQLParseError):
+    """A write in a block that was begun READ ONLY."""
+
+    sqlstate = "25006"
+
+
+class SavepointUnknown(SQLParseError):
+    """No savepoint of the block has that name."""
+
+    sqlstate = "3B001"
+
+
+class NoTemporarySchema(UnsupportedFeature):
+    """The session has no schema for temporary tables; one that may have it makes it and tries again."""
+
+    sqlstate = "0A000"
+
+
 class InFailedTransaction(CrateError):
     code, sqlstate, label = 4000, "25P02", "InFailedTransaction"
 

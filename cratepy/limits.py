@@ -657,3 +657,8 @@ JSONB_PLAIN_EXPONENT_MAX: Final = 400
 #: What a statement keeps in memory between two of its steps: the rows that a MERGE changes, the RETURNING of a WITH.
 STEP_ROWS_MAX: Final = 100_000
 STEP_BYTES_MAX: Final = 16 * 2**20
+SAVEPOINTS_MAX: Final = 100_000
+#: How often a node looks for temporary tables whose session has ended.
+TEMPORARY_SWEEP_S: Final = 1.0
+#: Comments are part of the cluster state.
+COMMENT_CHARS_MAX: Final = 8192

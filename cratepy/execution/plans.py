@@ -23,6 +23,7 @@ from cratepy.model.plan import (
     ClusterPlan,
     CommandPlan,
     CompiledStatement,
+    ConstraintPlan,
     CopyFromPlan,
     CopyStreamPlan,
     CopyToPlan,
@@ -32,6 +33,7 @@ from cratepy.model.plan import (
     DeclarePlan,
     DeletePlan,
     DropSnapshotPlan,
+    ExecutePlan,
     ExplainPlan,
     FetchPlan,
     InsertPlan,
@@ -39,6 +41,7 @@ from cratepy.model.plan import (
     NoOperationPlan,
     OptimizePlan,
     Plan,
+    PreparePlan,
     PutRepositoryPlan,
     QueryPlan,
     ReadPublicationPlan,
@@ -47,6 +50,7 @@ from cratepy.model.plan import (
     ResizePlan,
     RestoreSnapshotPlan,
     RolePlan,
+    ScriptPlan,
     SetPlan,
     ShowPlan,
     StatementContext,
@@ -152,6 +156,10 @@ class PlanExecutor:
                 | DeclarePlan()
                 | FetchPlan()
                 | ClosePlan()
+                | ScriptPlan()
+                | ConstraintPlan()
+                | PreparePlan()
+                | ExecutePlan()
             ):
                 raise AssertionError(f"{type(plan).__name__} is the session's")
             case _:

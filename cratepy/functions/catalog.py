@@ -20,6 +20,7 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.roles import Access
 from cratepy.model.schema import CheckConstraint, TableDefinition, ViewDefinition, primary_key_name
 from cratepy.model.state import ClusterState
+from cratepy.model.temporary import is_temporary
 from cratepy.records import dataclass
 
 # --- definitions as text ---------------------------------------------------------------------------------------------
@@ -193,6 +194,21 @@ def _view_by_name(context: StatementContext, name: str, _pretty: object = None) 
     return None if oid is None else _view(context, oid)
 
 
+def _comment(context: StatementContext, oid: int, catalog: str = "pg_class") -> str | None:
+    found = _index(context).tables.get(oid) or _index(context).views.get(oid)
+    return None if found is None or catalog != "pg_class" else found.comment or None
+
+
+def _column_comment(context: StatementContext, oid: int, number: int) -> str | None:
+    table = _index(context).tables.get(oid)
+    return table.columns[number - 1].comment or None if table and 1 <= number <= len(table.columns) else None
+
+
+def _is_other_temporary(context: StatementContext, oid: int) -> bool:
+    name = schema_named(context, oid)
+    return name is not None and is_temporary(name) and name not in context.search_path
+
+
 def _declaration(name: str, types: str, row: Callable[..., object]) -> Declaration:
     return Declaration(
         name=name,
@@ -223,6 +239,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declaration("_regclass_text", "regclass -> text", _regclass_text),
     _declaration("_regclass", "text -> regclass", _regclass),
     _declaration("_regnamespace", "integer -> text; text -> integer", _regnamespace),
+    _declaration("obj_description", "integer,text -> text; integer -> text", _comment),
+    _declaration("col_description", "integer,integer -> text", _column_comment),
+    _declaration("pg_is_other_temp_schema", "integer -> boolean", _is_other_temporary),
     _declaration("to_regclass", "text -> regclass", _to_regclass),
     _declaration("pg_table_is_visible", "integer -> boolean", _is_visible),
     _declaration("pg_get_constraintdef", "integer -> text; integer,boolean -> text", _constraint),

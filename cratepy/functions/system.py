@@ -17,7 +17,9 @@ from cratepy.errors import SettingUnknown, SQLParseError
 from cratepy.functions.catalog_names import format_type, type_name, type_oid_of_name
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA
+from cratepy.model.oids import schema_oid
 from cratepy.model.session_settings import DEFINITIONS, SILENT_SETTINGS
+from cratepy.model.temporary import is_temporary
 from cratepy.model.types import DataType
 
 #: PostgreSQL's numbers of encodings.
@@ -31,12 +33,15 @@ _VERSION: Final = f"CratePy {__version__} (CrateDB {CRATEDB_VERSION}, PostgreSQL
 
 
 def _current_schemas(context: Any, with_implicit: bool) -> list[str]:
-    path = [schema for schema in context.search_path if schema != "pg_catalog"]
+    path = [schema for schema in context.search_path if schema != "pg_catalog" and not is_temporary(schema)]
     return ["pg_catalog", *path] if with_implicit else path
 
 
 def _current_schema(context: Any) -> str:
-    return next((schema for schema in context.search_path if schema != "pg_catalog"), DEFAULT_SCHEMA)
+    return next(
+        (schema for schema in context.search_path if schema != "pg_catalog" and not is_temporary(schema)),
+        DEFAULT_SCHEMA,
+    )
 
 
 def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str | None:
@@ -44,7 +49,9 @@ def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str |
     if name in context.settings:
         return str(context.settings[name])
     if name == "search_path":
-        return ", ".join(schema for schema in context.search_path if schema != "pg_catalog")
+        return ", ".join(
+            schema for schema in context.search_path if schema != "pg_catalog" and not is_temporary(schema)
+        )
     if name in DEFINITIONS:
         return DEFINITIONS[name].default
     if name in SILENT_SETTINGS:
@@ -55,9 +62,7 @@ def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str |
 
 
 def _set_config(context: Any, name: str, value: str, is_local: bool) -> str:
-    """The new value. A local one would end with the transaction, and every statement is one here: nothing is kept."""
-    if not is_local:
-        context.written_settings[name.lower()] = value
+    context.written_settings[name.lower()] = value, is_local
     return value
 
 
@@ -134,9 +139,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _plain("pg_get_statisticsobjdef_columns", "integer -> text", _null),
     _plain("pg_get_triggerdef", "integer -> text; integer,boolean -> text", _null),
     _plain("pg_get_ruledef", "integer -> text; integer,boolean -> text", _null),
-    _plain("obj_description", "integer,text -> text; integer -> text", _null),
     _plain("shobj_description", "integer,text -> text", _null),
-    _plain("col_description", "integer,integer -> text", _null),
     *(
         _plain(f"pg_{kind}_is_visible", "integer -> boolean", lambda _oid: True)
         for kind in (
@@ -162,8 +165,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _plain("pg_tablespace_size", "integer -> bigint; text -> bigint", lambda _name: 0),
     _plain("pg_database_size", "integer -> bigint; text -> bigint", lambda _name: 0),
     _plain("pg_indexes_size", "integer -> bigint", lambda _oid: 0),
-    _plain("pg_my_temp_schema", "-> integer", lambda: 0),
-    _plain("pg_is_other_temp_schema", "integer -> boolean", lambda _oid: False),
+    _info(
+        "pg_my_temp_schema",
+        "-> integer",
+        lambda context: next(map(schema_oid, filter(is_temporary, context.search_path)), 0),
+    ),
     _plain(
         "pg_char_to_encoding", "text -> integer", lambda name: _ENCODING_NUMBERS.get(name.upper().replace("-", ""), -1)
     ),

@@ -81,3 +81,8 @@ def quote_identifier(name: str) -> str:
     if name.isascii() and name.replace("_", "a").isalnum() and name == name.lower() and not name[0].isdigit():
         return name
     return '"' + name.replace('"', '""') + '"'
+
+
+def quoted_name(*parts: str) -> str:
+    """A name as text of a statement, whatever is in it: ``"doc"."select"``."""
+    return ".".join('"' + part.replace('"', '""') + '"' for part in parts)

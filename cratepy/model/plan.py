@@ -371,10 +371,11 @@ class ShowPlan(msgspec.Struct, frozen=True, tag_field="$", tag="show", kw_only=T
 
 
 class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transaction", kw_only=True):
-    """``action``: begin, commit, rollback, savepoint, release, rollback_to."""
+    """``action``: begin, commit, rollback, savepoint, release, rollback_to; set and set_default of modes."""
 
     action: str
     name: str | None = None
+    is_read_only: bool | None = None
 
 
 class KillPlan(msgspec.Struct, frozen=True, tag_field="$", tag="kill", kw_only=True):
@@ -447,6 +448,34 @@ class ChainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="chain", kw_only
     merge: int | None = None
 
 
+class ScriptPlan(msgspec.Struct, frozen=True, tag_field="$", tag="script", kw_only=True):
+    """Statements that the session runs in order. If they ``are_independent`` all are compiled before the first runs."""
+
+    texts: tuple[str, ...]
+    are_independent: bool = True
+
+
+class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint", kw_only=True):
+    """A CHECK or NOT NULL for a table that may have rows. ``condition`` has to hold for them; ``undo`` is what ALTER TABLE removes it with."""
+
+    command: Command
+    table: RelationName
+    condition: str
+    undo: str
+    is_not_null: bool
+
+
+class PreparePlan(msgspec.Struct, frozen=True, tag_field="$", tag="prepare", kw_only=True):
+    name: str
+    types: tuple[DataType, ...]
+    text: str
+
+
+class ExecutePlan(msgspec.Struct, frozen=True, tag_field="$", tag="execute", kw_only=True):
+    name: str
+    arguments: tuple[Expression, ...]
+
+
 Plan = (
     QueryPlan
     | InsertPlan
@@ -479,6 +508,10 @@ Plan = (
     | ClosePlan
     | ExplainPlan
     | ChainPlan
+    | ScriptPlan
+    | ConstraintPlan
+    | PreparePlan
+    | ExecutePlan
     | NoOperationPlan
 )
 
@@ -502,6 +535,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     reads_catalog: bool = False
     #: Whether ``text`` is compiled again when the routing is stale; else the statement fails.
     may_recompile: bool = True
+    #: Told with every result.
+    notices: tuple[str, ...] = ()
 
 
 class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
@@ -525,8 +560,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     session_id: int = 0
     #: Only for statements that ask for names and definitions by oid (``regclass::text``, ``pg_get_indexdef``).
     catalog: CatalogFacts | None = None
-    #: What ``set_config`` wrote while the statement ran on its handler; the session takes it over afterwards.
-    written_settings: dict[str, str] = {}
+    #: What ``set_config`` wrote while the statement ran on its handler, and whether locally; the session takes it over afterwards.
+    written_settings: dict[str, tuple[str, bool]] = {}
 
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
         """Of one parameter row of a bulk request."""

@@ -36,7 +36,7 @@ class Publication(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     tables: tuple[int, ...] | None
 
     def names(self, table: TableDefinition) -> bool:
-        return table.is_relation and (self.tables is None or table.oid in self.tables)
+        return table.is_lasting and (self.tables is None or table.oid in self.tables)
 
     def offers(self, table: TableDefinition, roles: Mapping[str, Role]) -> bool:
         """Whether it names the table, and its owner may publish that."""

@@ -16,6 +16,7 @@ import msgspec
 from cratepy.errors import MissingPrivilege, RelationUnknown, SchemaUnknown
 from cratepy.model.names import SUPERUSER, RelationName
 from cratepy.model.schema import SettingValue
+from cratepy.model.temporary import belongs_to, is_temporary
 
 #: Queries; changes of rows; tables, views and the like; administration.
 Permission = Literal["DQL", "DML", "DDL", "AL"]
@@ -97,6 +98,8 @@ class Access:
         """Whether the user has the permission on the relation, the schema, or without names the cluster."""
         if self.is_superuser or (permission == "DQL" and schema in OPEN_SCHEMAS):
             return True
+        if is_temporary(schema):
+            return permission != "AL" and belongs_to(schema, self.user)
         return self._answer(self.user, permission, schema, relation) is True
 
     def sees(self, schema: str, relation: str = "") -> bool:

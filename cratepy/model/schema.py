@@ -16,6 +16,7 @@ from cratepy.model.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.names import RelationName
 from cratepy.model.search import AnalyzerDefinition, IndexDefinition, part_path
 from cratepy.model.snapshots import RestoreSource
+from cratepy.model.temporary import is_temporary
 from cratepy.model.types import BIGINT, DOUBLE, OBJECT, REAL, TEXT, DataType
 
 #: Values a table setting can have.
@@ -42,6 +43,7 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     has_columnstore: bool = True
     #: A whole number was the first value of a column that nobody declared: a fraction makes it double precision.
     is_guessed: bool = False
+    comment: str = ""
 
     def is_widened_by(self, new: DataType) -> bool:
         """Whether the column becomes double precision, because a value has a fraction."""
@@ -120,6 +122,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     formerly: tuple[FormerIdentity, ...] = ()
     #: Whether a publication has it.
     is_published: bool = False
+    comment: str = ""
 
     @property
     def is_hidden(self) -> bool:
@@ -130,6 +133,11 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     def is_relation(self) -> bool:
         """Whether its name means this entry: it is neither a partition nor hidden."""
         return self.partition is None and not self.is_hidden
+
+    @property
+    def is_lasting(self) -> bool:
+        """Whether snapshots and publications of all tables have it."""
+        return self.is_relation and not is_temporary(self.name.schema)
 
     @property
     def running_resize(self) -> Resize | None:
@@ -205,6 +213,7 @@ class ViewDefinition(msgspec.Struct, frozen=True, gc=False):
     owner: str
     #: The search path the text was written under.
     search_path: tuple[str, ...] = ()
+    comment: str = ""
 
 
 def primary_key_name(definition: TableDefinition) -> str:

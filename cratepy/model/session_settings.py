@@ -141,6 +141,8 @@ def _rule(name: str) -> SettingDefinition:
 #: In the order of SHOW ALL.
 #: Searches of a session over PostgreSQL's protocol see what it has written before.
 READ_OWN_WRITES: Final = "read_own_writes"
+#: ``error`` or ``notice``: what becomes of constraints and locks that the cluster cannot enforce.
+UNENFORCED: Final = "unenforced"
 SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(
     sorted((*_NAMED, *(_rule(name) for name in _OPTIMIZER_RULES)), key=lambda definition: definition.name)
 )
@@ -148,6 +150,7 @@ SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(
 SILENT_SETTINGS: Final[dict[str, str]] = {
     CLOSED_PATHS: "",
     READ_OWN_WRITES: "on",
+    UNENFORCED: "error",
     "bytea_output": "hex",
     "client_min_messages": "notice",
     "crate_version": CRATEDB_VERSION,

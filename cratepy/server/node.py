@@ -49,6 +49,7 @@ from cratepy.server.http import HttpServer
 from cratepy.server.postgres import PostgresServer
 from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.statement_services import StatementServices
+from cratepy.server.temporary_tables import sweep_temporary_tables
 
 log = logging.getLogger("cratepy.node")
 http_log = logging.getLogger("cratepy.http")
@@ -287,6 +288,7 @@ class _Node:
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._load_what_data_needs)
         nursery.start_soon(RetentionSchedule(self._cluster, services).run)
+        nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
         await nursery.start(self._cluster.run)
         self._statements.warm_up()  # while the others are looked for
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))

@@ -18,7 +18,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
 from cratepy.functions.partition_filters import partitions_before
 from cratepy.model.commands import AlterTableSettings, DropPartitions
-from cratepy.model.names import SUPERUSER
+from cratepy.model.names import SUPERUSER, quoted_name
 from cratepy.model.partitions import typed_values
 from cratepy.model.plan import DeletePlan
 from cratepy.model.retention import RetentionPolicy, retention_policy
@@ -87,7 +87,7 @@ class RetentionSchedule:
                 )
 
     async def _delete_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
-        schema, name, column = map(_quoted, (table.name.schema, table.name.name, policy.column.name))
+        schema, name, column = map(quoted_name, (table.name.schema, table.name.name, policy.column.name))
         session = Session(self._services, user=SUPERUSER, aborts_transactions=False, protocol="retention")
         try:
             compiled = await session.compile(f"DELETE /* retention */ FROM {schema}.{name} WHERE {column} < {bound_ms}")
@@ -117,7 +117,3 @@ def _is_held(definition: TableDefinition) -> bool:
     """Whether retention leaves a table or partition alone."""
     is_read_only = definition.settings.get("blocks.read_only") is True
     return is_read_only or definition.is_closed or definition.restored_from is not None
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'

@@ -19,6 +19,8 @@ from cratepy.errors import (
     CrateError,
     InFailedTransaction,
     JobKilled,
+    NoTemporarySchema,
+    ReadOnlyTransaction,
     RoleUnknown,
     SQLParseError,
     Unauthorized,
@@ -38,11 +40,15 @@ from cratepy.model.plan import (
     CopyToPlan,
     CreateTableAsPlan,
     DeletePlan,
+    ExecutePlan,
     FetchPlan,
     InsertPlan,
     NoOperationPlan,
     Plan,
+    PreparePlan,
     PutRepositoryPlan,
+    ResizePlan,
+    RestoreSnapshotPlan,
     RolePlan,
     ShowPlan,
     StatementContext,
@@ -53,26 +59,40 @@ from cratepy.model.plan import (
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import SettingValue
 from cratepy.model.searched_tables import is_by_key, searched_tables
-from cratepy.model.session_settings import READ_OWN_WRITES
+from cratepy.model.session_settings import READ_OWN_WRITES, UNENFORCED
+from cratepy.model.temporary import temporary_schema
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
 from cratepy.server.authentication import Authenticator
 from cratepy.server.compiling import ClusterView, Compiler
 from cratepy.server.cursors import Cursor
+from cratepy.server.nested_statements import described_execute
 from cratepy.server.session_plans import SESSION_PLANS, show_columns
 from cratepy.server.session_settings import SessionSettings
 from cratepy.server.sessions import SessionRegistry
 from cratepy.server.splitting import split_statements
+from cratepy.server.transactions import TransactionBlock
 from cratepy.sql.session_view import SessionView
 
 #: Plans of which executions with other parameters can be run as one bulk.
 BULK_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan)
-_WRITE_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan, CopyFromPlan, CommandPlan, ChainPlan, CreateTableAsPlan)
+_WRITE_PLANS: Final = (
+    InsertPlan,
+    UpdatePlan,
+    DeletePlan,
+    CopyFromPlan,
+    CommandPlan,
+    ChainPlan,
+    CreateTableAsPlan,
+    RolePlan,
+    ResizePlan,
+    RestoreSnapshotPlan,
+)
 #: Statements whose texts may name passwords and keys.
 _PLANS_WITH_SECRETS: Final = (RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
 #: Settings that may change a plan; only these are shown to the compiler and part of the cache's key.
 _PLANNING_SETTINGS: Final = frozenset(
-    {"error_on_unknown_object_key", "enable_hashjoin", "insert_select_fail_fast", CLOSED_PATHS}
+    {"error_on_unknown_object_key", "enable_hashjoin", "insert_select_fail_fast", CLOSED_PATHS, UNENFORCED}
 )
 
 
@@ -154,8 +174,9 @@ class Session:
         #: The job of the statement that runs, for cancel requests.
         self.running_job_id: str | None = None
         self._aborts_transactions = aborts_transactions
-        #: Rows were written since BEGIN.
-        self.has_written = False
+        self.block = TransactionBlock()
+        #: Made by PREPARE, by name.
+        self.prepared: dict[str, PreparePlan] = {}
         #: Who holds prepared statements; called with a name, or None for all.
         self.deallocate: Callable[[str | None], bool] = lambda name: False
         #: Tables that the session has written to, each with those of its partitions (or itself) that were refreshed since.
@@ -215,12 +236,23 @@ class Session:
         """One statement, from the node's cache or new."""
         self._derive()
         try:
-            return await self.services.compiler.compile(
+            compiled = await self.services.compiler.compile(
                 text, parameter_types=parameter_types, view=self._view, view_key=self._view_key, origin=origin
             )
         except CrateError as error:
+            if isinstance(error, NoTemporarySchema) and self._begin_temporary_schema():
+                return await self.compile(text, parameter_types, origin=origin)
             self._note_refused(text, error)
             raise
+        return await described_execute(self, compiled) if type(compiled.plan) is ExecutePlan else compiled
+
+    def _begin_temporary_schema(self) -> bool:
+        cluster = self.services.cluster
+        node = cluster.state.nodes.get(cluster.node_id)
+        if self.protocol == "http" or node is None or self.settings.temporary_schema is not None:
+            return False
+        self.settings.use_temporary_schema(temporary_schema(node.ephemeral_id, self.id, self.user))
+        return True
 
     async def split(self, text: str) -> list[tuple[int, str]]:
         """The statements of a text with their offsets; several are checked for syntax before the first may run."""
@@ -258,6 +290,7 @@ class Session:
         plan_type = type(compiled.plan)
         if self.transaction_status == "E" and plan_type is not TransactionPlan:
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+        self._check_writable(compiled)
         if is_refreshed:
             await self.services.execution.show_writes({uuid for _, uuid in searched_tables(compiled.plan)})
         elif unseen := self._unseen(compiled.plan):
@@ -266,11 +299,19 @@ class Session:
                 self._written[table].add(uuid)
         handler = SESSION_PLANS.get(plan_type)
         if handler is not None:
-            return await handler(self, compiled, parameters)
-        context = self.context(compiled, parameters)
-        result = await self.services.execution.execute(compiled, context, timeout_s=self.settings.statement_timeout_s)
-        self._take_over(context, compiled.plan)
+            result = await handler(self, compiled, parameters)
+        else:
+            context, timeout_s = self.context(compiled, parameters), self.settings.statement_timeout_s
+            result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
+            self._take_over(context, compiled.plan)
+        if compiled.notices:
+            result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
         return result
+
+    def _check_writable(self, compiled: CompiledStatement) -> None:
+        """Raises ReadOnlyTransaction."""
+        if self.settings.is_read_only and isinstance(compiled.plan, _WRITE_PLANS):
+            raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
 
     def start(self, compiled: CompiledStatement, parameters: Sequence[Any], on_answer: OnAnswer) -> Answer | Unanswered:
         """Answer or begin a statement without waiting, as ``Execution.start``; if it needs a task, :meth:`execute` it.
@@ -278,8 +319,10 @@ class Session:
         The caller calls :meth:`finish` or :meth:`fail` when ``on_answer`` is called. Raises CrateError.
         """
         assert self.transaction_status != "E"
-        if type(compiled.plan) in SESSION_PLANS or self._unseen(compiled.plan):
+        if type(compiled.plan) in SESSION_PLANS or compiled.notices or self._unseen(compiled.plan):
             return Unanswered.NEEDS_TASK
+        if self.settings.is_read_only:
+            self._check_writable(compiled)
         context = self.context(compiled, parameters)
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
         try:
@@ -303,14 +346,17 @@ class Session:
 
     def _take_over(self, context: StatementContext, plan: Plan) -> None:
         """What a statement that was run leaves in its session."""
-        for name, value in context.written_settings.items():
-            self.settings.set(name, value)
+        for name, (value, is_local) in context.written_settings.items():
+            if not is_local:
+                self.settings.set(name, value)
+            elif self.transaction_status != "I":
+                self.settings.set_local(name, value)
         if type(plan) in _WRITE_PLANS:
             self._note_write(plan)
 
     def _note_write(self, plan: Plan) -> None:
         if self.transaction_status != "I":
-            self.has_written = True
+            self.block.writes += 1
         if self.protocol == "http":
             return  # Whoever writes much over HTTP would pay for it with each search: there a request asks for it.
         if isinstance(plan, InsertPlan | UpdatePlan | DeletePlan | CopyFromPlan):
@@ -330,6 +376,7 @@ class Session:
         assert isinstance(compiled.plan, BULK_PLANS)
         if self.transaction_status == "E":
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+        self._check_writable(compiled)
         context = self.context(compiled, ())
         try:
             items = await self.services.execution.execute_bulk(
@@ -425,6 +472,6 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
     tag = compiled.tag
     if isinstance(plan, TransactionPlan):
         return "ROLLBACK" if plan.action == "commit" and transaction_status == "E" else tag
-    if isinstance(plan, NoOperationPlan) or result_rowcount < 0 or tag == "TRUNCATE TABLE":
+    if isinstance(plan, NoOperationPlan) or result_rowcount < 0 or tag in ("TRUNCATE TABLE", "COMMENT"):
         return tag
     return f"{tag} {result_rowcount}"

@@ -13,7 +13,6 @@ from cratepy import limits
 from cratepy.errors import (
     CursorExists,
     CursorUnknown,
-    InFailedTransaction,
     TooManyRequests,
     UnsupportedFeature,
 )
@@ -22,25 +21,30 @@ from cratepy.model.expressions import Cast, Expression, Literal
 from cratepy.model.plan import (
     ClosePlan,
     CompiledStatement,
+    ConstraintPlan,
     CopyStreamPlan,
     DeallocatePlan,
     DeclarePlan,
+    ExecutePlan,
     ExplainPlan,
     FetchPlan,
     NoOperationPlan,
+    PreparePlan,
     ResetPlan,
+    ScriptPlan,
     SetPlan,
     ShowPlan,
     TransactionPlan,
 )
 from cratepy.model.relations import OutputColumn
+from cratepy.model.temporary import DISCARD_TEMPORARY
 from cratepy.model.types import TEXT
+from cratepy.server import nested_statements
 from cratepy.server.cursors import Cursor
+from cratepy.server.transactions import run_transaction_statement
 
 if TYPE_CHECKING:
     from cratepy.server.session import Session
-
-ROLLBACK_WARNING: Final = "there are no transactions: what was written since BEGIN stays written"
 
 Handler = Callable[["Session", CompiledStatement, Sequence[Any]], Awaitable[Result]]
 
@@ -48,6 +52,9 @@ Handler = Callable[["Session", CompiledStatement, Sequence[Any]], Awaitable[Resu
 async def _set(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
     plan = compiled.plan
     assert isinstance(plan, SetPlan)
+    if plan.is_local and session.transaction_status == "I" and plan.values[0][0] != "session_authorization":
+        return Result(rowcount=0, warnings=("SET LOCAL can only be used in transaction blocks",))
+    change = session.settings.set_local if plan.is_local else session.settings.set
     notices: list[str] = []
     grouped: dict[str, list[Expression | None]] = {}
     for name, expression in plan.values:
@@ -57,7 +64,7 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
         if name == "session_authorization":
             session.become(None if values[0] is None else str(values[0]))
             continue
-        notice = session.settings.set(name, values[0] if len(values) == 1 else values)
+        notice = change(name, values[0] if len(values) == 1 else values)
         if notice is not None:
             notices.append(notice)
     return Result(rowcount=0, notices=tuple(notices))
@@ -95,49 +102,6 @@ async def _show(session: Session, compiled: CompiledStatement, parameters: Seque
     if name.lower() == "session_authorization":
         return Result(columns=columns, rows=[(session.user,)])
     return Result(columns=columns, rows=[(session.settings.show(name),)])
-
-
-async def _transaction(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
-    plan = compiled.plan
-    assert isinstance(plan, TransactionPlan)
-    status = session.transaction_status
-    match plan.action:
-        case "begin":
-            if status == "E":
-                raise InFailedTransaction(
-                    "current transaction is aborted, commands ignored until end of transaction block"
-                )
-            warnings = ("there is already a transaction in progress",) if status == "T" else ()
-            session.transaction_status = "T"
-            session.has_written = session.has_written and status == "T"
-            return Result(rowcount=0, warnings=warnings)
-        case "commit":
-            return await _end_transaction(session, is_rollback=status == "E")
-        case "rollback":
-            return await _end_transaction(session, is_rollback=True)
-        case "rollback_to":
-            session.transaction_status = "T" if status == "E" else status
-            return Result(rowcount=0, warnings=(ROLLBACK_WARNING,) if session.has_written else ())
-        case "savepoint" | "release":
-            if status == "E":
-                raise InFailedTransaction(
-                    "current transaction is aborted, commands ignored until end of transaction block"
-                )
-            return Result(rowcount=0)
-        case _:
-            raise AssertionError(f"transaction action {plan.action}")
-
-
-async def _end_transaction(session: Session, *, is_rollback: bool) -> Result:
-    warnings: tuple[str, ...] = ()
-    if is_rollback and session.has_written:
-        warnings = (ROLLBACK_WARNING,)
-    elif session.transaction_status == "I":
-        warnings = ("there is no transaction in progress",)
-    session.transaction_status = "I"
-    session.has_written = False
-    await session.close_cursors(holdable=False)
-    return Result(rowcount=0, warnings=warnings)
 
 
 async def _copy_stream(_session: Session, _compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
@@ -209,9 +173,12 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     plan = compiled.plan
     assert isinstance(plan, DeallocatePlan)
     session.deallocate(plan.name)
+    session.prepared = {name: known for name, known in session.prepared.items() if plan.name not in (None, name)}
     if plan.discards_session:
         await session.close_cursors()
         session.settings.reset(None)
+        if session.settings.temporary_schema is not None:
+            await nested_statements.run_text(session, DISCARD_TEMPORARY)
     return Result(rowcount=0)
 
 
@@ -242,7 +209,11 @@ SESSION_PLANS: Final[dict[type, Handler]] = {
     SetPlan: _set,
     ResetPlan: _reset,
     ShowPlan: _show,
-    TransactionPlan: _transaction,
+    TransactionPlan: run_transaction_statement,
+    PreparePlan: nested_statements.prepare,
+    ExecutePlan: nested_statements.execute,
+    ScriptPlan: nested_statements.run_script,
+    ConstraintPlan: nested_statements.add_constraint,
     DeclarePlan: _declare,
     CopyStreamPlan: _copy_stream,
     FetchPlan: _fetch,

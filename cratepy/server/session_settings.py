@@ -16,7 +16,7 @@ from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.access_paths import CLOSED_PATHS, checked_paths
 from cratepy.model.names import DEFAULT_SEARCH_PATH
 from cratepy.model.schema import SettingValue
-from cratepy.model.session_settings import DEFINITIONS, READ_ONLY_SILENT, SETTINGS, SILENT_SETTINGS
+from cratepy.model.session_settings import DEFINITIONS, READ_ONLY_SILENT, SETTINGS, SILENT_SETTINGS, UNENFORCED
 
 _TRUE: Final = frozenset({"true", "on", "t", "yes", "y", "1"})
 _FALSE: Final = frozenset({"false", "off", "f", "no", "n", "0"})
@@ -37,14 +37,20 @@ class SessionSettings:
 
     def __init__(self) -> None:
         self._values: dict[str, str] = {}
+        #: The values that SET LOCAL hides until the end of the block; None: the default.
+        self._hidden: dict[str, str | None] = {}
+        #: Where the session's temporary tables are, once it has made one. It is searched first.
+        self.temporary_schema: str | None = None
         #: Rises with every change, so that whoever derives something knows when to do it again.
         self.version = 0
         self.search_path: tuple[str, ...] = DEFAULT_SEARCH_PATH
         self.statement_timeout_s: float | None = None
+        self.is_read_only = False
 
     def set(self, name: str, value: Any) -> str | None:
         """SET: ``value`` is a SQL value, a list of them, or None for DEFAULT. Gives a notice or None."""
         name = name.lower()
+        self._hidden.pop(name, None)
         if value is None:
             self.reset(name)
             return None
@@ -62,10 +68,31 @@ class SessionSettings:
             # Zones are not kept per session: values are UTC. Saying so beats wrong times.
             if text.strip().lower().strip("'") not in _UTC_NAMES:
                 notice = f"time zone {text} is ignored, sessions are always in UTC"
+        elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name]:
+            self._values[name] = text
+            notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name]}"
         else:
             self._values[name] = _checked(name, text)
         self._changed()
         return notice
+
+    def set_local(self, name: str, value: Any) -> str | None:
+        """As :meth:`set`, until :meth:`end_local`."""
+        hidden, before = dict(self._hidden), dict(self._values)
+        notice = self.set(name, value)
+        changed = (key for key in before | self._values if before.get(key) != self._values.get(key))
+        self._hidden = {key: before.get(key) for key in changed} | hidden
+        return notice
+
+    def end_local(self) -> None:
+        if self._hidden:
+            self._values = {name: text for name, text in (self._values | self._hidden).items() if text is not None}
+            self._hidden = {}
+            self._changed()
+
+    def use_temporary_schema(self, name: str) -> None:
+        self.temporary_schema = name
+        self._changed()
 
     def _set_optimizer(self, text: str) -> None:
         for definition in SETTINGS:
@@ -119,6 +146,10 @@ class SessionSettings:
     def _changed(self) -> None:
         self.version += 1
         self.search_path = _search_path(self._values.get("search_path"))
+        if self.temporary_schema is not None:
+            self.search_path = (self.temporary_schema, *self.search_path)
+        by_default = self._values.get("default_transaction_read_only", "off")
+        self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in _TRUE
         timeout = self._values.get("statement_timeout")
         milliseconds = duration_ms(timeout) if timeout else 0
         self.statement_timeout_s = milliseconds / 1000 if milliseconds else None
@@ -134,6 +165,10 @@ def _checked(name: str, text: str) -> str:
     """The value as SHOW prints it."""
     if name == CLOSED_PATHS:
         return checked_paths(text)
+    if name == UNENFORCED and text not in ("error", "notice"):
+        raise SQLParseError(
+            f'Invalid value for parameter "{name}": "{text}". Valid values include: ["error", "notice"].'
+        )
     definition = DEFINITIONS.get(name)
     if definition is None:
         if name in READ_ONLY_SILENT and text.lower() != SILENT_SETTINGS[name].lower():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from cratepy import limits
@@ -38,6 +39,9 @@ class SessionRegistry:
         if session is not None:
             self._by_user[session.login_user] -= 1
 
+    def __iter__(self) -> Iterator[Session]:
+        return iter(list(self._sessions.values()))
+
     def entries(self) -> list[SessionEntry]:
         """One entry per open session."""
         return [
@@ -53,7 +57,7 @@ class SessionRegistry:
                 settings=tuple((name, str(value)) for name, value in session.settings.changed_values.items()),
                 cursors=tuple(_cursor_entry(name, cursor) for name, cursor in list(session.cursors.items())),
             )
-            for session in list(self._sessions.values())
+            for session in self
         ]
 
 

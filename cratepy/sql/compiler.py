@@ -73,6 +73,7 @@ def compile_text(
                 is_cacheable=analysis.is_cacheable,
                 state_version=state.version,
                 reads_catalog=analysis.reads_catalog,
+                notices=analysis.notices,
             )
         )
     return compiled

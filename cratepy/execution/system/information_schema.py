@@ -22,6 +22,7 @@ from cratepy.model.schema import ColumnDefinition, TableDefinition, primary_key_
 from cratepy.model.search import part_path
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import required_system_columns, system_tables
+from cratepy.model.temporary import is_temporary
 from cratepy.model.types import DataType
 
 #: bits or digits, radix and scale of numbers, as CrateDB reports them.
@@ -79,7 +80,7 @@ def _tables(view: SystemView) -> Iterator[Row]:
             "table_catalog": CATALOG_NAME,
             "table_schema": definition.name.schema,
             "table_name": definition.name.name,
-            "table_type": "BASE TABLE",
+            "table_type": "LOCAL TEMPORARY" if is_temporary(definition.name.schema) else "BASE TABLE",
             "number_of_shards": definition.shards,
             "number_of_replicas": definition.replicas,
             "clustered_by": _clustered_by(definition),

@@ -18,6 +18,7 @@ from cratepy.functions.registry import procedures
 from cratepy.model.names import CATALOG_NAME, RelationName
 from cratepy.model.oids import (
     DATABASE_OID,
+    PG_CATALOG_OIDS,
     PRIMARY_KEY_INDEX_OFFSET,
     SUPERUSER_OID,
     constraint_oid,
@@ -30,6 +31,7 @@ from cratepy.model.pg_types import pg_type_facts
 from cratepy.model.schema import TableDefinition, primary_key_name
 from cratepy.model.subcolumns import known_key_part, split_path
 from cratepy.model.system_tables import required_system_columns, system_tables
+from cratepy.model.temporary import is_temporary
 from cratepy.model.types import DataType, facts, type_oid
 
 _INTERNAL_LANGUAGE: Final = 12
@@ -135,7 +137,7 @@ def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_ind
         "reltoastrelid": 0,
         "relhasindex": has_index,
         "relisshared": False,
-        "relpersistence": "p",
+        "relpersistence": "t" if is_temporary(name.schema) else "p",
         "relkind": kind,
         "relnatts": columns,
         "relchecks": 0,
@@ -238,6 +240,15 @@ def _pg_attrdef(view: SystemView) -> Iterator[Row]:
                     "adbin": text,
                     "adsrc": text,
                 }
+
+
+def _pg_description(view: SystemView) -> Iterator[Row]:
+    comments = {found.oid: [found.comment] for found in view.state.views.values()}
+    comments |= {table.oid: [table.comment, *(c.comment for c in table.columns)] for table in user_tables(view.state)}
+    for oid, texts in comments.items():
+        for number, text in enumerate(texts):
+            if text:
+                yield {"objoid": oid, "classoid": PG_CATALOG_OIDS["pg_class"], "objsubid": number, "description": text}
 
 
 def _pg_index(view: SystemView) -> Iterator[Row]:
@@ -423,6 +434,7 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "pg_collation": _pg_collation,
     "pg_constraint": _pg_constraint,
     "pg_database": _pg_database,
+    "pg_description": _pg_description,
     "pg_index": _pg_index,
     "pg_indexes": _pg_indexes,
     "pg_language": _pg_language,

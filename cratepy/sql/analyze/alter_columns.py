@@ -16,14 +16,17 @@ import msgspec
 
 from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.commands import ChangeTable, Command
-from cratepy.model.schema import SYSTEM_COLUMNS, ColumnDefinition, TableDefinition, column_paths
+from cratepy.model.names import quoted_name
+from cratepy.model.plan import ConstraintPlan
+from cratepy.model.schema import SYSTEM_COLUMNS, ColumnDefinition, TableDefinition, column_paths, primary_key_name
 from cratepy.model.search import IndexDefinition, part_path
 from cratepy.model.subcolumns import split_path
 from cratepy.model.types import DataType
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.partition_clause import is_partitioned_by
 from cratepy.sql.analyze.schema_text import names_in, renamed_text, shown_text
-from cratepy.sql.analyze.table_definitions import check_new_column_name, default_text
+from cratepy.sql.analyze.table_definitions import check_constraints, check_new_column_name, default_text
+from cratepy.sql.analyze.typing import data_type
 from cratepy.sql.parse import statement_tree
 
 replace = msgspec.structs.replace
@@ -37,7 +40,16 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
         case "rename_column":
             changed = _renamed(table, *node.paths)
         case "drop_constraint":
-            changed = _without_constraint(node, table)
+            # A constraint that is not enforced is not kept either.
+            changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
+        case "drop_not_null":
+            column = column_at(table, node.paths[0])
+            if column.name in table.primary_key:
+                raise SQLParseError(f'column "{column.name}" is in a primary key')
+            changed = with_column(table, replace(column, is_nullable=True))
+        case "set_type":
+            assert node.type is not None
+            changed = with_column(table, _widened(column_at(table, node.paths[0]), data_type(node.type)))
         case "set_default" | "drop_default":
             changed = _with_default(context, node, table)
         case action:
@@ -187,6 +199,8 @@ def _moved_index(index: IndexDefinition, moved: Callable[[str], str]) -> IndexDe
 
 def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
     (name,) = node.names
+    if node.if_exists and table.primary_key and name == primary_key_name(table):
+        raise UnsupportedFeature("A primary key cannot be dropped: it places the rows")
     left = tuple(check for check in table.checks if check.name != name)
     if len(left) == len(table.checks) and not node.if_exists:
         names = ", ".join(check.name for check in table.checks)
@@ -206,5 +220,47 @@ def _with_default(context: Context, node: statement_tree.AlterTableNode, table: 
     if column.generated_sql is not None:
         raise UnsupportedFeature(f"Generated column `{shown}` cannot have a DEFAULT")
     sql = None if node.default is None else default_text(context, shown, node.default, column.type)
-    changed = replace(column, default_sql=sql)
-    return replace(table, columns=tuple(changed if known is column else known for known in table.columns))
+    return with_column(table, replace(column, default_sql=sql))
+
+
+def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition:
+    """Raises ColumnUnknown; UnsupportedFeature for a part of an object."""
+    column = table.column(path[0])
+    if column is None:
+        raise ColumnUnknown(f"Column {path[0]} unknown")
+    if len(path) > 1:
+        raise UnsupportedFeature(f"Changing a part of an object column is not supported: {part_path(*path)}")
+    return column
+
+
+def with_column(table: TableDefinition, changed: ColumnDefinition) -> TableDefinition:
+    return replace(table, columns=tuple(changed if known.oid == changed.oid else known for known in table.columns))
+
+
+def _widened(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
+    old = column.type
+    is_longer = new.length is None or (old.length is not None and old.length <= new.length)
+    if old != new and not (old.kind == new.kind == "text" and is_longer):
+        raise UnsupportedFeature(
+            f"Column {column.name} cannot change from {old.name} to {new.name}: only a varchar can be made longer. "
+            "Add a column and UPDATE it"
+        )
+    return replace(column, type=new)
+
+
+def add_constraint(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> ConstraintPlan:
+    """ADD CHECK and SET NOT NULL."""
+    if node.check is None:
+        column = column_at(table, node.paths[0])
+        changed, name = with_column(table, replace(column, is_nullable=False)), quoted_name(column.name)
+        condition, undo = f"{name} IS NOT NULL", f"ALTER COLUMN {name} DROP NOT NULL"
+    else:
+        (check,) = check_constraints(context, table, [(None, *node.check)])
+        if any(known.name == check.name for known in table.checks):
+            raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
+        changed = replace(table, checks=(*table.checks, check))
+        condition, undo = check.sql, f"DROP CONSTRAINT {quoted_name(check.name)}"
+    command = ChangeTable(definition=changed)
+    return ConstraintPlan(
+        command=command, table=table.name, condition=condition, undo=undo, is_not_null=node.check is None
+    )

@@ -18,7 +18,7 @@ from cratepy.model.commands import (
     SwapTables,
 )
 from cratepy.model.names import RelationName, check_column_name, check_relation_name
-from cratepy.model.plan import ResizePlan
+from cratepy.model.plan import ConstraintPlan, NoOperationPlan, ResizePlan
 from cratepy.model.schema import NEW_COLUMN_IDS, CheckConstraint, ColumnDefinition, TableDefinition
 from cratepy.model.search import IndexDefinition, part_path
 from cratepy.model.table_blocks import check_blocks, check_replication
@@ -42,8 +42,14 @@ from cratepy.sql.analyze.settings import (
 from cratepy.sql.parse import statement_tree
 
 
-def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Command | ResizePlan:
-    """The command of an ALTER TABLE, or the plan of one that has to copy rows."""
+def alter_table(
+    context: Context, node: statement_tree.AlterTableNode
+) -> Command | ResizePlan | ConstraintPlan | NoOperationPlan:
+    """The command of an ALTER TABLE, or the plan of one that has to copy or check rows."""
+    if node.if_table_exists and context.catalog.find(node.name) is None:
+        return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
+    if node.action == "owner":
+        return NoOperationPlan(notice="OWNER TO does nothing: rights are given by GRANT")
     if node.action == "rename":
         if node.partition:
             raise UnsupportedFeature("Renaming a single partition is not supported")
@@ -58,7 +64,16 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
         raise UnsupportedFeature("Columns and constraints are those of the whole table: PARTITION cannot be used here")
     match node.action:
         case "add":
-            return _add_columns(context, node, table)
+            new = (
+                c
+                for c in node.columns
+                if c.path or (c.name,) not in node.optional_paths or table.column(c.name) is None
+            )
+            return _add_columns(context, msgspec.structs.replace(node, columns=tuple(new)), table)
+        case "unenforced":
+            return NoOperationPlan()
+        case "add_check" | "set_not_null":
+            return alter_columns.add_constraint(context, node, table)
         case "set" | "reset":
             return _change_settings(context, node, table, partition)
         case "reroute":

@@ -52,6 +52,8 @@ def analyze(
     try:
         for _ in range(2):
             context = Context(catalog, session, fold, new_id, given)
+            for reason in parsed.unenforced:
+                context.not_enforced(reason)
             statement, tag = _statement(context, parsed.tree, parsed)
             if context.is_settled:
                 break
@@ -71,6 +73,7 @@ def analyze(
         tag=tag,
         is_cacheable=context.is_cacheable,
         reads_catalog=context.reads_catalog,
+        notices=tuple(dict.fromkeys(context.notices)),
     )
 
 
@@ -134,6 +137,7 @@ def _statement(
             | statement_tree.SwapTablesNode()
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
+            | statement_tree.CommentNode()
         ):
             return ddl.define(context, node)
         case statement_tree.ExplainStatement():
@@ -159,6 +163,9 @@ def _statement(
             | statement_tree.CloseStatement()
             | statement_tree.CopyOtherNode()
             | statement_tree.NoOperation()
+            | statement_tree.ScriptNode()
+            | statement_tree.PrepareNode()
+            | statement_tree.ExecuteNode()
         ):
             return sessions.direct(context, node)
         case _:

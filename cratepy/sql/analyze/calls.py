@@ -12,7 +12,7 @@ from cratepy.errors import FunctionUnknown, GroupingError, SQLParseError, Unsupp
 from cratepy.functions import registry
 from cratepy.model.expressions import Aggregate, Call, Column, Expression, Frame, FrameBound, Literal, SortKey, Window
 from cratepy.model.relations import Item
-from cratepy.model.types import ANY_JSON, TIMESTAMPTZ, UNDEFINED, DataType, Field, array_of
+from cratepy.model.types import ANY_JSON, BIGINT, BOOLEAN, TIMESTAMPTZ, UNDEFINED, DataType, Field, array_of
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.json_calls import JSON_CALLS, plain_json_call
 from cratepy.sql.analyze.naming import output_name, printed
@@ -22,6 +22,17 @@ from cratepy.sql.parse import tree
 
 _UNKNOWN_ARRAYS: Final = (UNDEFINED, array_of(UNDEFINED))
 _OF_KNOWN_ELEMENTS: Final = frozenset({"array_length", "array_lower", "array_slice", "array_to_string", "array_upper"})
+_ADVISORY_LOCKS: Final = frozenset(
+    f"pg_{name}{suffix}"
+    for name in (
+        "advisory_lock",
+        "advisory_unlock",
+        "advisory_xact_lock",
+        "try_advisory_lock",
+        "try_advisory_xact_lock",
+    )
+    for suffix in ("", "_shared")
+)
 _NULLS_FLAG: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth_value"})
 
 
@@ -47,6 +58,13 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
 
 def _scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
     plain = node.name[-1]
+    if plain in _ADVISORY_LOCKS:
+        a.context.not_enforced(
+            f"{plain} is not enforced: there are no locks; a row with a primary key can serve as one"
+        )
+        for argument in node.arguments:
+            cast_to(a.context, a.analyze(argument), BIGINT)
+        return Literal(True, BOOLEAN)
     if plain == "extract" and len(node.arguments) == 2:
         field, operand = node.arguments
         if isinstance(field, tree.StringWord):

@@ -10,7 +10,13 @@ from typing import Final
 
 import msgspec
 
-from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown, SchemaUnknown, SQLParseError
+from cratepy.errors import (
+    NoTemporarySchema,
+    OperationOnInaccessibleRelation,
+    RelationUnknown,
+    SchemaUnknown,
+    SQLParseError,
+)
 from cratepy.functions.analysis.catalog import BUILTIN_ANALYZERS
 from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER, SYSTEM_SCHEMAS, RelationName
 from cratepy.model.roles import Access, Permission
@@ -19,6 +25,7 @@ from cratepy.model.search import AnalyzerDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import SystemColumns, system_tables
 from cratepy.model.table_blocks import check_blocks, check_replication
+from cratepy.model.temporary import PG_TEMP, is_temporary
 from cratepy.sql.analyze.similar import similar_names
 
 
@@ -86,9 +93,15 @@ class CatalogView:
     def current_schema(self) -> str:
         """Where new relations go: the first schema of the path that is no system schema."""
         for schema in self.search_path:
-            if schema not in SYSTEM_SCHEMAS:
+            if schema not in SYSTEM_SCHEMAS and not is_temporary(schema):
                 return schema
         return DEFAULT_SCHEMA
+
+    @property
+    def temporary_schema(self) -> str | None:
+        """What ``pg_temp`` stands for; None before the session's first temporary table."""
+        first = self.search_path[0] if self.search_path else ""
+        return first if is_temporary(first) and self.access.may("DDL", first) else None
 
     def analyzer(self, name: str) -> AnalyzerDefinition | None:
         """The custom analyzer of that name."""
@@ -101,6 +114,8 @@ class CatalogView:
     def find(self, parts: tuple[str, ...]) -> Found | None:
         """The relation of that name, or None."""
         schema, name = split_name(parts)
+        if schema == PG_TEMP:
+            schema = self.temporary_schema or schema
         for candidate in (schema,) if schema is not None else self._path():
             found = self._exact(RelationName(candidate, name))
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
@@ -146,6 +161,11 @@ class CatalogView:
     def new_relation(self, parts: tuple[str, ...]) -> RelationName:
         """:meth:`new_name` of a table or view that the user may make. Raises SchemaUnknown, MissingPrivilege."""
         name = self.new_name(parts)
+        if name.schema == PG_TEMP or is_temporary(name.schema):
+            self.access.require("DDL", self.current_schema)
+            if self.temporary_schema is None:
+                raise NoTemporarySchema("Temporary tables need a session over PostgreSQL's protocol")
+            return RelationName(self.temporary_schema, name.name)
         self.access.require("DDL", name.schema)
         return name
 

@@ -12,7 +12,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.naming import output_name
 from cratepy.sql.analyze.queries import analyze_query, bind_with
 from cratepy.sql.analyze.scope import WithBinding
-from cratepy.sql.analyze.statements import AnalyzedChain, AnalyzedQuery, AnalyzedStatement, ChainStep
+from cratepy.sql.analyze.statements import AnalyzedChain, AnalyzedDelete, AnalyzedQuery, AnalyzedStatement, ChainStep
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import DeleteNode, InsertNode, MergeBranch, MergeNode, UpdateNode, WithNode
 
@@ -38,6 +38,11 @@ def chain(context: Context, node: WithNode | MergeNode, parameters: int) -> tupl
             built.name_rows(item.name, item.columns)
             built.changed.add(context.catalog.table(item.change.name, "INSERT").uuid)
     last = node.statement
+    deletes = [place for place, step in enumerate(built.steps) if isinstance(step, AnalyzedDelete) and step.returning]
+    if deletes and (deletes[0] < len(built.steps) - 1 or isinstance(last, InsertNode | UpdateNode | MergeNode)):
+        context.not_enforced(
+            "Atomicity is not enforced: rows that WITH deletes are lost if writing them elsewhere fails"
+        )
     if not isinstance(last, MergeNode):
         built.add(last)
         whole = AnalyzedChain(steps=tuple(built.steps), first_parameter=parameters)

@@ -6,8 +6,9 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
-from cratepy.errors import SQLParseError
+from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.expressions import Expression, Parameter
+from cratepy.model.session_settings import UNENFORCED
 from cratepy.model.types import UNDEFINED, DataType
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.session_view import SessionView
@@ -43,6 +44,7 @@ class Context:
         #: A function asks for names or definitions by oid.
         self.reads_catalog = False
         self.view_depth = 0
+        self.notices: list[str] = []
         #: The names of a WITH that stands before an INSERT, UPDATE or DELETE.
         self.with_names: dict[str, WithBinding] = {}
         self._expansions = 0
@@ -60,6 +62,16 @@ class Context:
             raise SQLParseError(
                 f"Names of WITH and views stand for more than {limits.QUERY_EXPANSIONS_MAX} queries in this statement"
             )
+
+    @property
+    def accepts_unenforced(self) -> bool:
+        return self.session.settings.get(UNENFORCED) == "notice"
+
+    def not_enforced(self, reason: str) -> None:
+        """The statement asks for a constraint or lock that cannot be had. Raises UnsupportedFeature unless the session accepts that."""
+        if not self.accepts_unenforced:
+            raise UnsupportedFeature(f"{reason}. To go on without it: SET {UNENFORCED} = notice")
+        self.notices.append(reason)
 
     def start_ids_above(self, highest: int) -> None:
         self._ids = max(self._ids, highest)

@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.copy_format import CopyFormat
+from cratepy.model.names import quoted_name
 from cratepy.model.plan import CopyStreamPlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.targets import target_names
@@ -36,8 +37,8 @@ def copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopySt
     if node.query is not None:
         return CopyStreamPlan(statement=node.query, is_from_client=False, format=copy_format)
     if not node.is_from_client:
-        columns = "*" if node.columns is None else ", ".join(map(_quoted, node.columns))
-        text = f"SELECT {columns} FROM {'.'.join(map(_quoted, node.name))}"
+        columns = "*" if node.columns is None else ", ".join(map(quoted_name, node.columns))
+        text = f"SELECT {columns} FROM {'.'.join(map(quoted_name, node.name))}"
         return CopyStreamPlan(statement=text, is_from_client=False, format=copy_format)
     table = context.catalog.table(node.name, "INSERT")
     if node.columns is None:
@@ -48,20 +49,15 @@ def copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopySt
         unknown = [name for name in listed if name not in names and listed != _ALL]
         if unknown:
             raise SQLParseError(f'FORCE column "{unknown[0]}" is not referenced by COPY')
-    written = ", ".join(map(_quoted, names))
+    written = ", ".join(map(quoted_name, names))
     parameters = ", ".join(f"${number}" for number in range(1, len(names) + 1))
     return CopyStreamPlan(
-        statement=f"INSERT INTO {_quoted(table.name.schema)}.{_quoted(table.name.name)} ({written}) VALUES ({parameters})",
+        statement=f"INSERT INTO {quoted_name(table.name.schema)}.{quoted_name(table.name.name)} ({written}) VALUES ({parameters})",
         is_from_client=True,
         format=copy_format,
         columns=names,
         table=table.name.name,
     )
-
-
-def _quoted(name: str) -> str:
-    """Whatever the name is, also a word of SQL."""
-    return '"' + name.replace('"', '""') + '"'
 
 
 def _format(node: statement_tree.CopyStreamNode) -> CopyFormat:

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from typing import assert_never
 
+from msgspec.structs import replace
+
+from cratepy import limits
 from cratepy.errors import (
     DependentObjects,
     RelationAlreadyExists,
@@ -15,8 +18,10 @@ from cratepy.errors import (
     SchemaAlreadyExists,
     SchemaUnknown,
     SQLParseError,
+    UnsupportedFeature,
 )
 from cratepy.model.commands import (
+    ChangeTable,
     Command,
     CreateSchema,
     CreateView,
@@ -25,9 +30,11 @@ from cratepy.model.commands import (
     DropView,
 )
 from cratepy.model.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, check_relation_name
-from cratepy.model.plan import CommandPlan, OptimizePlan, Plan, RefreshPlan, ResizePlan
+from cratepy.model.plan import CommandPlan, ConstraintPlan, NoOperationPlan, OptimizePlan, Plan, RefreshPlan, ResizePlan
 from cratepy.model.schema import ViewDefinition
+from cratepy.model.temporary import PG_TEMP, is_temporary
 from cratepy.sql.analyze import analyzers, table_definitions
+from cratepy.sql.analyze.alter_columns import column_at, with_column
 from cratepy.sql.analyze.alter_tables import alter_table, swap_tables
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
@@ -48,6 +55,7 @@ _Node = (
     | statement_tree.SwapTablesNode
     | statement_tree.RefreshNode
     | statement_tree.OptimizeNode
+    | statement_tree.CommentNode
 )
 
 
@@ -72,7 +80,13 @@ def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             return _command(analyzers.drop_analyzer(context, node), "DROP")
         case statement_tree.AlterTableNode():
             altered = alter_table(context, node)
-            return _direct(altered, "ALTER") if isinstance(altered, ResizePlan) else _command(altered, "ALTER")
+            return (
+                _direct(altered, "ALTER")
+                if isinstance(altered, ResizePlan | ConstraintPlan | NoOperationPlan)
+                else _command(altered, "ALTER")
+            )
+        case statement_tree.CommentNode():
+            return _direct(_comment(context, node), "COMMENT")
         case statement_tree.SwapTablesNode():
             return _command(swap_tables(context, node), "ALTER")
         case statement_tree.RefreshNode():
@@ -92,6 +106,21 @@ def _direct(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:
 
 def _command(command: Command, tag: str) -> tuple[AnalyzedStatement, str]:
     return _direct(CommandPlan(command=command), tag)
+
+
+def _comment(context: Context, node: statement_tree.CommentNode) -> Plan:
+    if len(node.text) > limits.COMMENT_CHARS_MAX:
+        raise SQLParseError(f"A comment has at most {limits.COMMENT_CHARS_MAX} characters, not {len(node.text)}")
+    found = context.catalog.relation(node.name, permission="DDL")
+    if isinstance(found, ViewDefinition):
+        if node.column is not None:
+            return NoOperationPlan(notice="COMMENT does nothing: columns of views keep none")
+        return CommandPlan(command=CreateView(view=replace(found, comment=node.text), or_replace=True))
+    table = context.catalog.table(node.name, "ALTER")
+    if node.column is None:
+        return CommandPlan(command=ChangeTable(definition=replace(table, comment=node.text)))
+    column = replace(column_at(table, (node.column,)), comment=node.text)
+    return CommandPlan(command=ChangeTable(definition=with_column(table, column)))
 
 
 def _uuids(context: Context, tables: tuple[statement_tree.TableReference, ...], operation: str) -> tuple[str, ...]:
@@ -124,8 +153,19 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
             raise SQLParseError(f'Query in CREATE VIEW must not have duplicate column names: "{column}"')
     if context.parameter_types:
         raise SQLParseError("Cannot use parameters in CREATE VIEW")
+    tables = context.catalog.state.tables
+    if not is_temporary(name.schema) and any(
+        is_temporary(tables[uuid].definition.name.schema) for uuid in context.tables
+    ):
+        raise UnsupportedFeature("A view of a temporary table has to be temporary")
     view = ViewDefinition(
-        name=name, oid=0, sql=node.text, owner=context.session.user, search_path=context.catalog.search_path
+        name=name,
+        oid=0,
+        sql=node.text,
+        owner=context.session.user,
+        search_path=tuple(
+            schema for schema in context.catalog.search_path if is_temporary(name.schema) or not is_temporary(schema)
+        ),
     )
     return CreateView(view=view, or_replace=node.or_replace)
 
@@ -179,6 +219,10 @@ def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[Analyze
 def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
     names = tuple(split_name(parts)[1] for parts in node.names)
     catalog: CatalogView = context.catalog
+    if names == (PG_TEMP,):
+        if catalog.temporary_schema is None:
+            return _direct(NoOperationPlan(), "DROP")
+        names = (catalog.temporary_schema,)
     for name in names:
         if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
             raise SQLParseError(f"Cannot drop reserved schema '{name}'")

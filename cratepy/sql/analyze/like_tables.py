@@ -34,6 +34,7 @@ def like_definition(
         oid=0,
         version=1,
         is_closed=False,
+        comment="",
         next_column_oid=0,
         columns=tuple(_column(column, parts) for column in found.columns),
         part_defaults=found.part_defaults if "defaults" in parts else (),
@@ -52,6 +53,7 @@ def _column(column: ColumnDefinition, parts: frozenset[str]) -> ColumnDefinition
     has_indexes = "indexes" in parts
     return replace(
         column,
+        comment=column.comment if "comments" in parts else "",
         default_sql=column.default_sql if "defaults" in parts else None,
         generated_sql=column.generated_sql if "generated" in parts else None,
         generated_shown=column.generated_shown if "generated" in parts else None,

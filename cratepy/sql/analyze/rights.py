@@ -10,6 +10,7 @@ from typing import assert_never
 
 from cratepy.errors import MissingPrivilege
 from cratepy.model.names import SUPERUSER
+from cratepy.model.temporary import PG_TEMP
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import statement_tree, tree
 
@@ -59,7 +60,7 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             if not {"all", "metadata", "usermanagement"}.isdisjoint(section.lower() for section in node.sections):
                 access.require("AL")  # they bring users and privileges
         case statement_tree.DropNode():
-            if node.kind == "schema":
+            if node.kind == "schema" and node.names != ((PG_TEMP,),):
                 access.require("DDL")
         case (
             tree.Query()
@@ -74,12 +75,15 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.WithNode()
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
+            | statement_tree.CommentNode()
         ):
             pass  # where their relations are found, or the schema of a new one
         case statement_tree.CopyFromNode() | statement_tree.CopyToNode():
             raise MissingPrivilege(f"Only '{SUPERUSER}' may read and write files of a node")
         case statement_tree.ExplainStatement() | statement_tree.DeclareStatement():
             pass  # as what is explained or declared
+        case statement_tree.ScriptNode() | statement_tree.PrepareNode() | statement_tree.ExecuteNode():
+            pass  # as the statements that they stand for
         case statement_tree.ReadPublicationNode():
             pass  # for each table that it reads, when it runs
         case statement_tree.KillStatement():

@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.model import partitions
 from cratepy.model.expressions import Expression, Literal
+from cratepy.model.names import quoted_name
 from cratepy.model.relations import Item, PartitionColumn
 from cratepy.model.schema import ColumnDefinition, PartDefault, TableDefinition
 from cratepy.model.search import part_path
@@ -67,13 +68,9 @@ def renamed_text(text: str, old: str, new: str) -> str:
     for position in sorted({name.start - offset for name in named}):
         found = _IDENTIFIER.match(text, position)
         assert found is not None, f"no name at {position} of {text}"
-        pieces += (text[place:position], _quoted(new))
+        pieces += (text[place:position], quoted_name(new))
         place = found.end()
     return "".join((*pieces, text[place:]))
-
-
-def _quoted(name: str) -> str:
-    return '"{}"'.format(name.replace('"', '""'))
 
 
 def first_name_offset(node: tree.Node, text: str) -> int:
@@ -216,6 +213,6 @@ def checks(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
         base, keys = split_path(path)
         a = ExpressionAnalyzer(context, scope, place="CHECK")
         items.append(
-            Item(context.next_id(), path, a.analyze(_parsed(f"{part_path(_quoted(base), *keys)} IS NOT NULL")))
+            Item(context.next_id(), path, a.analyze(_parsed(f"{part_path(quoted_name(base), *keys)} IS NOT NULL")))
         )
     return tuple(items)

@@ -16,11 +16,14 @@ from cratepy.model.plan import (
     ClusterPlan,
     CommandPlan,
     DeallocatePlan,
+    ExecutePlan,
     FetchPlan,
     KillPlan,
     NoOperationPlan,
     Plan,
+    PreparePlan,
     ResetPlan,
+    ScriptPlan,
     SetPlan,
     TransactionPlan,
 )
@@ -32,7 +35,7 @@ from cratepy.sql.analyze.roles import check_role
 from cratepy.sql.analyze.scope import Scope
 from cratepy.sql.analyze.settings import check_cluster_setting, cluster_value, constant, settings_below
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
-from cratepy.sql.analyze.typing import cast_to
+from cratepy.sql.analyze.typing import cast_to, data_type
 from cratepy.sql.parse import statement_tree, tree
 
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}\Z")
@@ -43,6 +46,8 @@ _TAGS: Final = {
     "savepoint": "SAVEPOINT",
     "release": "RELEASE",
     "rollback_to": "ROLLBACK",
+    "set": "SET",
+    "set_default": "SET",
 }
 
 _Node = (
@@ -56,6 +61,9 @@ _Node = (
     | statement_tree.CloseStatement
     | statement_tree.CopyOtherNode
     | statement_tree.NoOperation
+    | statement_tree.ScriptNode
+    | statement_tree.PrepareNode
+    | statement_tree.ExecuteNode
 )
 
 
@@ -67,7 +75,19 @@ def direct(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
         case statement_tree.ResetStatement():
             return _reset(node)
         case statement_tree.TransactionStatement():
-            return _plan(TransactionPlan(action=node.action, name=node.name), _TAGS[node.action])
+            if node.isolation not in (None, "read uncommitted"):
+                context.notices.append(f"isolation level {node.isolation} is not kept: others see each write at once")
+            block = TransactionPlan(action=node.action, name=node.name, is_read_only=node.is_read_only)
+            return _plan(block, _TAGS[node.action])
+        case statement_tree.ScriptNode():
+            return _plan(ScriptPlan(texts=node.texts, are_independent=node.are_independent), node.tag)
+        case statement_tree.PrepareNode():
+            return _plan(
+                PreparePlan(name=node.name, types=tuple(map(data_type, node.types)), text=node.text), "PREPARE"
+            )
+        case statement_tree.ExecuteNode():
+            a = ExpressionAnalyzer(context, Scope(), place="EXECUTE")
+            return _plan(ExecutePlan(name=node.name, arguments=tuple(map(a.analyze, node.arguments))), "EXECUTE")
         case statement_tree.KillStatement():
             return _plan(_kill(context, node), "KILL")
         case statement_tree.AlterClusterStatement():
@@ -84,7 +104,7 @@ def direct(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
         case statement_tree.CopyOtherNode():
             raise UnsupportedFeature(node.reason)
         case statement_tree.NoOperation():
-            return _plan(NoOperationPlan(rowcount=node.rowcount), node.tag)
+            return _plan(NoOperationPlan(rowcount=node.rowcount, notice=node.notice), node.tag)
         case _:
             assert_never(node)
 

@@ -189,7 +189,7 @@ def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) 
     entries: dict[str, None] = {}
     relations: dict[str, None] = {}
     if node.tables is None:
-        relations = {uuid: None for uuid, table in state.tables.items() if table.definition.is_relation}
+        relations = {uuid: None for uuid, table in state.tables.items() if table.definition.is_lasting}
         entries = {uuid: None for relation in relations for uuid in tables_with_shards(state, relation)}
     for reference in node.tables or ():
         try:

@@ -160,3 +160,4 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     tag: str
     is_cacheable: bool = True
     reads_catalog: bool = False
+    notices: tuple[str, ...] = ()

@@ -52,7 +52,7 @@ def _compared(
 
 
 def _query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
-    if a.place in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT"):
+    if a.place in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT", "EXECUTE"):
         raise UnsupportedFeature("Subquery not supported in this statement")
     from cratepy.sql.analyze.queries import analyze_query  # queries hold expressions and vice versa
 

@@ -32,6 +32,7 @@ from cratepy.model.schema import (
 )
 from cratepy.model.search import part_path
 from cratepy.model.subcolumns import key_part, split_path
+from cratepy.model.temporary import is_temporary
 from cratepy.model.types import BOOLEAN, UNDEFINED, DataType, numeric
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
@@ -327,7 +328,7 @@ def _with_layout(
     settings: dict[str, SettingValue],
 ) -> TableDefinition:
     data_nodes = sum(1 for info in context.catalog.state.nodes.values() if info.is_data)
-    shards = max(4, 2 * data_nodes)
+    shards = 1 if is_temporary(definition.name.schema) else max(4, 2 * data_nodes)
     if node.shards is not None:
         shards = checked_shards(constant(context, node.shards))
     kept = dict(settings)

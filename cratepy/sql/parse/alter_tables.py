@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.errors import UnsupportedFeature
+from cratepy.sql.parse import tree
 from cratepy.sql.parse.columns import (
     parse_column,
     parse_column_path,
@@ -17,21 +19,37 @@ from cratepy.sql.parse.columns import (
     parse_settings,
     parse_with_text,
 )
+from cratepy.sql.parse.expressions import parse_expression
 from cratepy.sql.parse.queries import parse_qualified_name
-from cratepy.sql.parse.statement_tree import AlterTableNode, Statement
+from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, ScriptNode, Statement
 from cratepy.sql.parse.tokens import Cursor
+from cratepy.sql.parse.typenames import parse_type
+from cratepy.sql.parse.unenforced import column_list, note_unique, take_deferral, take_reference
 
 
 def parse_alter_table(cursor: Cursor) -> Statement:
     """ALTER TABLE with any of its actions."""
+    start = cursor.start
+    if_exists = cursor.take_words("if", "exists")
     is_only = cursor.take("only")
     name = parse_qualified_name(cursor)
     if is_only and cursor.key == "partition":
         raise cursor.error()
     partition = parse_partition(cursor)
-    node = _action(cursor, name)
+    head = f"ALTER TABLE {cursor.snippet(start, cursor.index)}\n"
+    texts: list[str] = []
+    while not texts or cursor.take(","):
+        start = cursor.start
+        node = _action(cursor, name)
+        texts.append(head + cursor.snippet(start, cursor.index))
+    if len(texts) > 1:
+        if cursor.parameters:
+            raise UnsupportedFeature("An ALTER TABLE with several actions cannot have parameters")
+        return ScriptNode("ALTER", tuple(texts), are_independent=False)
     options = parse_settings(cursor) if node.action in ("set", "reset") and cursor.take("with") else ()
-    return msgspec.structs.replace(node, partition=partition, is_only=is_only, options=options)
+    return msgspec.structs.replace(
+        node, partition=partition, is_only=is_only, if_table_exists=if_exists, options=options
+    )
 
 
 def _action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
@@ -59,6 +77,8 @@ def _action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         return _alter_column(cursor, name)
     if cursor.key in ("open", "close"):
         return AlterTableNode(name=name, action=cursor.advance())
+    if cursor.take_words("owner", "to"):
+        return AlterTableNode(name=name, action="owner", names=(cursor.any_word(),))
     if cursor.take("reroute"):
         return _reroute(cursor, name)
     raise cursor.error()
@@ -89,13 +109,46 @@ def _reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
 
 
 def _add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
-    cursor.take("column")
-    columns = [parse_column(cursor)]
-    while cursor.take(","):
-        cursor.expect("add")
+    if _is_constraint(cursor, 0):
+        return _add_constraint(cursor, name)
+    columns: list[ColumnDef] = []
+    optional: list[tuple[str, ...]] = []
+    while not columns or (not _is_constraint(cursor, 2) and cursor.take_words(",", "add")):
         cursor.take("column")
+        if_not_exists = cursor.take_words("if", "not", "exists")
         columns.append(parse_column(cursor))
-    return AlterTableNode(name=name, action="add", columns=tuple(columns))
+        if if_not_exists:
+            optional.append((columns[-1].name,))
+    return AlterTableNode(name=name, action="add", columns=tuple(columns), optional_paths=tuple(optional))
+
+
+def _is_constraint(cursor: Cursor, ahead: int) -> bool:
+    words = cursor.peek(ahead), cursor.peek(ahead + 1)
+    return words[0] == "constraint" or words in (
+        ("check", "("),
+        ("unique", "("),
+        ("foreign", "key"),
+        ("primary", "key"),
+    )
+
+
+def _add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    constraint = cursor.name() if cursor.take("constraint") else None
+    if cursor.take_words("check", "("):
+        check = (constraint, *parse_with_text(cursor))
+        cursor.expect(")")
+        return AlterTableNode(name=name, action="add_check", check=check)
+    if cursor.take_words("primary", "key"):
+        columns = ", ".join(column_list(cursor))
+        cursor.unenforced.append(
+            f"PRIMARY KEY ({columns}) is not enforced: the key places the rows, so only CREATE TABLE sets it"
+        )
+    elif cursor.take("unique"):
+        note_unique(cursor, f"({', '.join(column_list(cursor))})")
+    elif not take_reference(cursor):
+        raise cursor.error("expecting {'CHECK', 'UNIQUE', 'FOREIGN', 'PRIMARY'}")
+    take_deferral(cursor)
+    return AlterTableNode(name=name, action="unenforced")
 
 
 def _drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
@@ -111,14 +164,26 @@ def _drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         paths.append(path)
         if if_exists:
             optional.append(path)
-        if not cursor.take(","):
+        _ = cursor.take("cascade") or cursor.take("restrict")
+        if cursor.peek(2) == "constraint" or not cursor.take_words(",", "drop"):
             return AlterTableNode(name=name, action="drop", paths=tuple(paths), optional_paths=tuple(optional))
-        cursor.expect("drop")
 
 
 def _alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     cursor.take("column")
     path = parse_column_path(cursor)
+    for verb in ("set", "drop"):
+        if cursor.take_words(verb, "not", "null"):
+            return AlterTableNode(name=name, action=f"{verb}_not_null", paths=(path,))
+    if cursor.take("type") or cursor.take_words("set", "data", "type"):
+        written = parse_type(cursor)
+        if cursor.take("using"):
+            match parse_expression(cursor):
+                case tree.CastNode(tree.Name(parts), target) if (parts, target) == (path, written):
+                    pass
+                case _:
+                    raise UnsupportedFeature("ALTER COLUMN TYPE cannot compute new values; add a column and UPDATE it")
+        return AlterTableNode(name=name, action="set_type", paths=(path,), type=written)
     if cursor.take("set"):
         cursor.expect("default")
         return AlterTableNode(name=name, action="set_default", paths=(path,), default=parse_with_text(cursor))

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.names import quoted_name
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.columns import parse_tables
 from cratepy.sql.parse.expressions import parse_expression, parse_list, parse_value, starts_query
@@ -118,12 +119,15 @@ def parse_truncate(cursor: Cursor) -> Statement:
     cursor.advance()
     cursor.take("table")
     cursor.take("only")
-    names = [table.name for table in parse_tables(cursor)]
-    if len(names) > 1:
-        raise UnsupportedFeature("TRUNCATE takes one table at a time")
+    tables = parse_tables(cursor)
+    if any(table.partition for table in tables):
+        raise UnsupportedFeature("TRUNCATE empties whole tables; DELETE with the partition's values drops a partition")
     for ending in (("continue", "identity"), ("restart", "identity"), ("cascade",), ("restrict",)):
         cursor.take_words(*ending)
-    return statement_tree.DeleteNode(name=names[0], alias=None, where=None, is_truncate=True)
+    if len(tables) > 1:
+        texts = tuple(f"TRUNCATE {quoted_name(*table.name)}" for table in tables)
+        return statement_tree.ScriptNode("TRUNCATE TABLE", texts)
+    return statement_tree.DeleteNode(name=tables[0].name, alias=None, where=None, is_truncate=True)
 
 
 def _dml_alias(cursor: Cursor, following: str) -> str | None:

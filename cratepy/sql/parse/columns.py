@@ -15,6 +15,7 @@ from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import Node
 from cratepy.sql.parse.typenames import parse_type
+from cratepy.sql.parse.unenforced import column_list, note_unique, take_deferral, take_reference
 
 _COLUMN_WORDS = frozenset(
     {
@@ -35,12 +36,12 @@ _COLUMN_WORDS = frozenset(
 )
 
 
-#: What LIKE can include. There are no comments on columns.
+#: What LIKE can include.
 _LIKE_PARTS = ("comments", "constraints", "defaults", "generated", "indexes", "storage")
 
 
-def parse_column(cursor: Cursor) -> ColumnDef:
-    """``name [type] constraint*``; the name may be a path ``o['k']`` (ALTER TABLE ADD)."""
+def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> ColumnDef:
+    """``name [type] constraint*``; the name may be a path ``o['k']`` (ALTER TABLE ADD). ``uniques`` collects UNIQUE constraints."""
     name, *path = parse_column_path(cursor)
     written = None
     if cursor.key not in _COLUMN_WORDS and cursor.key not in (",", ")", ""):
@@ -52,6 +53,11 @@ def parse_column(cursor: Cursor) -> ColumnDef:
         if not _constraint(cursor, parts, checks, constraint_name):
             if constraint_name is not None:
                 raise cursor.error()
+            if parts.pop("is_unique", False):
+                if uniques is None:
+                    note_unique(cursor, f"({name})")
+                else:
+                    uniques.append([name])
             return ColumnDef(name=name, type=written, checks=tuple(checks), path=tuple(path), **parts)
 
 
@@ -93,12 +99,16 @@ def _constraint(
         parts["default"] = parse_with_text(cursor)
     elif cursor.take_words("generated", "always", "as") or cursor.take("as"):
         parts["generated"] = parse_with_text(cursor)
+        cursor.take("stored")
     elif cursor.take("check"):
         cursor.expect("(")
         checks.append((name, *parse_with_text(cursor)))
         cursor.expect(")")
+    elif cursor.take("unique"):
+        take_deferral(cursor)
+        parts["is_unique"] = True
     else:
-        return False
+        return take_reference(cursor)
     return True
 
 
@@ -189,6 +199,7 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
     checks: list[tuple[str | None, Node, str]] = []
     indexes: list[statement_tree.IndexDef] = []
     fields: dict[str, Any] = {}
+    uniques: list[list[str]] = []
     cursor.expect("(")
     while True:
         name = cursor.name() if cursor.take("constraint") else None
@@ -205,15 +216,34 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
             cursor.advance()
             checks.append((name, *parse_with_text(cursor)))
             cursor.expect(")")
+        elif cursor.peek() == "(" and cursor.take("unique"):
+            uniques.append(column_list(cursor))
+            take_deferral(cursor)
+        elif cursor.key == "foreign" and cursor.peek() == "key":
+            take_reference(cursor)
         elif name is not None:
             raise cursor.error()
         elif cursor.key == "index" and cursor.peek(2) == "using":
             indexes.append(_index(cursor))
         else:
-            columns.append(parse_column(cursor))
+            columns.append(parse_column(cursor, uniques))
         if not cursor.take(","):
             cursor.expect(")")
+            _note_uniques(cursor, uniques, columns, fields.get("primary_key", ()))
             return {**fields, "columns": tuple(columns), "checks": tuple(checks), "indexes": tuple(indexes)}
+
+
+def _note_uniques(cursor: Cursor, uniques: list[list[str]], columns: list[ColumnDef], listed: tuple[Node, ...]) -> None:
+    """Columns among which is the whole primary key are unique anyway."""
+    key = {node.parts[0] if isinstance(node, tree.Name) else "" for node in listed}
+    key |= {column.name for column in columns if _is_in_key(column)}
+    for names in uniques:
+        if not key or not key.issubset(names):
+            note_unique(cursor, f"({', '.join(names)})")
+
+
+def _is_in_key(column: ColumnDef) -> bool:
+    return column.is_primary_key or (column.type is not None and any(map(_is_in_key, column.type.columns or ())))
 
 
 def _index(cursor: Cursor) -> statement_tree.IndexDef:

@@ -30,4 +30,4 @@ def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
 def _parsed(cursor: Cursor) -> ParsedStatement:
     start = cursor.start
     tree = parse_statement(cursor)
-    return ParsedStatement(cursor.snippet(start, cursor.index), tree, cursor.parameters)
+    return ParsedStatement(cursor.snippet(start, cursor.index), tree, cursor.parameters, tuple(cursor.unenforced))

@@ -10,6 +10,7 @@ from cratepy.sql.parse.expressions import holds_query, parse_expression, parse_l
 from cratepy.sql.parse.functions import parse_sort_items, parse_window
 from cratepy.sql.parse.tokens import QUOTED, Cursor
 from cratepy.sql.parse.tree import Node, Query, QueryBody, SelectItem, TableNode
+from cratepy.sql.parse.unenforced import take_row_lock
 from cratepy.sql.parse.words import FUNCTION_WORDS, NO_IMPLICIT_ALIAS
 
 _ITEM_ENDS: Final = frozenset(
@@ -83,7 +84,7 @@ def _limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
             if not cursor.take("rows"):
                 cursor.expect("row")
             cursor.expect("only")
-        else:
+        elif cursor.key != "for" or not take_row_lock(cursor):
             return limit, offset
 
 

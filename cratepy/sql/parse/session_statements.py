@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.model.temporary import DISCARD_TEMPORARY
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.columns import parse_setting_name, parse_setting_value, parse_settings
 from cratepy.sql.parse.expressions import parse_expression
+from cratepy.sql.parse.postgres_statements import parse_needless
 from cratepy.sql.parse.queries import parse_qualified_name, parse_query
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import NUMBER, STRING, Cursor
@@ -13,6 +15,8 @@ from cratepy.sql.parse.tree import Node
 
 
 def parse_set(cursor: Cursor) -> Statement:
+    if cursor.peek() == "constraints" and (needless := parse_needless(cursor)) is not None:
+        return needless
     cursor.advance()
     if cursor.take("global"):
         scope = "global persistent" if cursor.take("persistent") else "global"
@@ -23,9 +27,11 @@ def parse_set(cursor: Cursor) -> Statement:
     if cursor.key in ("session", "local") and cursor.peek() not in ("=", "to", "."):
         scope = cursor.advance()
         if cursor.take_words("characteristics", "as"):
-            return _transaction_modes(cursor)
+            cursor.take("transaction")
+            return _modes(cursor, "set_default")
     if cursor.key == "transaction" and cursor.peek() not in ("=", "to"):
-        return _transaction_modes(cursor)
+        cursor.advance()
+        return _modes(cursor, "set")
     if cursor.take_words("time", "zone"):
         return statement_tree.SetStatement(scope=scope, values=(("timezone", _time_zone(cursor)),))
     if cursor.take("names"):
@@ -48,28 +54,19 @@ def _time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
     return (parse_setting_value(cursor),)
 
 
-def _transaction_modes(cursor: Cursor) -> Statement:
-    """ISOLATION LEVEL …, READ ONLY, DEFERRABLE: read over."""
-    cursor.take("transaction")
-    _modes(cursor)
-    return statement_tree.NoOperation("SET")
-
-
-def _modes(cursor: Cursor) -> None:
+def _modes(cursor: Cursor, action: str) -> Statement:
+    """ISOLATION LEVEL …, READ ONLY, DEFERRABLE."""
+    isolation = is_read_only = None
     while True:
         if cursor.take_words("isolation", "level"):
-            for level in (("read", "uncommitted"), ("read", "committed"), ("repeatable", "read"), ("serializable",)):
-                if cursor.take_words(*level):
-                    break
-            else:
+            levels = ("read uncommitted", "read committed", "repeatable read", "serializable")
+            isolation = next((level for level in levels if cursor.take_words(*level.split())), None)
+            if isolation is None:
                 raise cursor.error()
-        elif not (
-            cursor.take_words("read", "only")
-            or cursor.take_words("read", "write")
-            or cursor.take_words("not", "deferrable")
-            or cursor.take("deferrable")
-        ):
-            return
+        elif cursor.peek() in ("only", "write") and cursor.take("read"):
+            is_read_only = cursor.advance() == "only"
+        elif not (cursor.take_words("not", "deferrable") or cursor.take("deferrable")):
+            return statement_tree.TransactionStatement(action=action, isolation=isolation, is_read_only=is_read_only)
         cursor.take(",")
 
 
@@ -165,8 +162,7 @@ def parse_transaction(cursor: Cursor) -> Statement:
         cursor.take("transaction")
     match word:
         case "begin" | "start":
-            _modes(cursor)
-            return statement_tree.TransactionStatement(action="begin")
+            return _modes(cursor, "begin")
         case "commit" | "end":
             _chain(cursor)
             return statement_tree.TransactionStatement(action="commit")
@@ -263,7 +259,9 @@ def parse_discard(cursor: Cursor) -> Statement:
     cursor.advance()
     if cursor.take("all"):
         return statement_tree.DeallocateStatement(name=None, discards_session=True)
-    if cursor.key not in ("plans", "sequences", "temp", "temporary"):
+    if cursor.take("temp") or cursor.take("temporary"):
+        return statement_tree.ScriptNode("DISCARD", (DISCARD_TEMPORARY,))
+    if cursor.key not in ("plans", "sequences"):
         raise cursor.error()
     cursor.advance()
     return statement_tree.NoOperation("DISCARD")
@@ -276,7 +274,9 @@ def parse_notification(cursor: Cursor) -> Statement:
         cursor.name()
     if word == "notify" and cursor.take(","):
         cursor.string()
-    return statement_tree.NoOperation(word.upper())
+    return statement_tree.NoOperation(
+        word.upper(), notice=None if word == "unlisten" else f"{word.upper()} does nothing: there are no notifications"
+    )
 
 
 def parse_alter_cluster(cursor: Cursor) -> Statement:

@@ -102,6 +102,7 @@ PartitionClause = tuple[tuple[str, Node], ...]
 
 class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     """``action``: add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
+    add_check, set_not_null, drop_not_null, set_type, owner, unenforced,
     reroute: ``names`` is then what to do, ``settings`` are shard, node, target and the options.
     """
 
@@ -117,6 +118,10 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     if_exists: bool = False
     default: tuple[Node, str] | None = None
     partition: PartitionClause = ()
+    if_table_exists: bool = False
+    #: Of add_check: name, condition, its text. Of set_type: the type.
+    check: tuple[str | None, Node, str] | None = None
+    type: TypeName | None = None
     #: ONLY: partitions that are there stay as they are.
     is_only: bool = False
     #: WITH (…) behind SET and RESET.
@@ -255,6 +260,8 @@ class ShowStatement(msgspec.Struct, frozen=True, kw_only=True):
 class TransactionStatement(msgspec.Struct, frozen=True, kw_only=True):
     action: str
     name: str | None = None
+    isolation: str | None = None
+    is_read_only: bool | None = None
 
 
 class KillStatement(msgspec.Struct, frozen=True):
@@ -303,6 +310,7 @@ class NoOperation(msgspec.Struct, frozen=True):
 
     tag: str
     rowcount: int = 0
+    notice: str | None = None
 
 
 class MissingObject(msgspec.Struct, frozen=True, kw_only=True):
@@ -457,6 +465,33 @@ class WithNode(msgspec.Struct, frozen=True):
     statement: Query | ChangeNode | MergeNode
 
 
+class ScriptNode(msgspec.Struct, frozen=True):
+    """A statement that stands for several, by their texts: ``DROP TABLE a, b``. ``are_independent``: none needs those before it."""
+
+    tag: str
+    texts: tuple[str, ...]
+    are_independent: bool = True
+
+
+class CommentNode(msgspec.Struct, frozen=True, kw_only=True):
+    """COMMENT ON a table, a view or a column."""
+
+    name: tuple[str, ...]
+    column: str | None
+    text: str
+
+
+class PrepareNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    types: tuple[TypeName, ...]
+    text: str
+
+
+class ExecuteNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    arguments: tuple[Node, ...]
+
+
 ReplicationStatement = (
     PublicationNode | CreateSubscriptionNode | AlterSubscriptionNode | DropReplicationNode | ReadPublicationNode
 )
@@ -504,6 +539,10 @@ Statement = (
     | RestoreSnapshotNode
     | MergeNode
     | WithNode
+    | ScriptNode
+    | CommentNode
+    | PrepareNode
+    | ExecuteNode
     | ReplicationStatement
 )
 
@@ -514,3 +553,5 @@ class ParsedStatement(msgspec.Struct, frozen=True):
     text: str
     tree: Statement
     parameters: int = 0
+    #: See :attr:`Cursor.unenforced`.
+    unenforced: tuple[str, ...] = ()

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.names import quoted_name
+from cratepy.model.temporary import PG_TEMP
 from cratepy.sql.parse import statement_tree
 from cratepy.sql.parse.alter_tables import parse_alter_table
 from cratepy.sql.parse.analyzers import parse_create_analyzer, parse_drop_analyzer
@@ -13,6 +16,7 @@ from cratepy.sql.parse.columns import parse_like, parse_settings, parse_table_el
 from cratepy.sql.parse.copies import parse_copy
 from cratepy.sql.parse.expressions import parse_list, parse_value
 from cratepy.sql.parse.missing import parse_missing
+from cratepy.sql.parse.postgres_statements import parse_comment, parse_execute, parse_needless, parse_prepare
 from cratepy.sql.parse.publications import (
     parse_alter_replication,
     parse_create_replication,
@@ -62,6 +66,8 @@ def _statement(cursor: Cursor) -> Statement:
         return parse_query(cursor)
     parse = _STATEMENTS.get(cursor.key)
     if parse is None:
+        if (needless := parse_needless(cursor)) is not None:
+            return needless
         raise cursor.error(
             "expecting {'SELECT', 'INSERT', 'UPDATE', 'DELETE', 'CREATE', 'ALTER', 'DROP', 'COPY', 'SET', 'SHOW', …}"
         )
@@ -74,11 +80,14 @@ def _statement(cursor: Cursor) -> Statement:
 def _create(cursor: Cursor) -> Statement:
     start = cursor.index
     cursor.advance()
-    if cursor.take("table"):
-        return _create_table(cursor)
     or_replace = cursor.take_words("or", "replace")
+    if cursor.peek() in ("temp", "temporary"):
+        _ = cursor.take("local") or cursor.take("global")
+    is_temporary = cursor.peek() in ("table", "view") and (cursor.take("temp") or cursor.take("temporary"))
+    if not or_replace and (cursor.take("table") or cursor.take_words("unlogged", "table")):
+        return _create_table(cursor, is_temporary=is_temporary)
     if cursor.take("view"):
-        name = parse_qualified_name(cursor)
+        name = _new_name(cursor, is_temporary=is_temporary)
         cursor.expect("as")
         text_start = cursor.start
         query = parse_query(cursor)
@@ -117,6 +126,8 @@ _UNSUPPORTED: Final = (
 def _refused(cursor: Cursor, start: int) -> Statement:
     """A statement CrateDB has and this server has not, or a syntax error."""
     cursor.rewind(start)
+    if (needless := parse_needless(cursor)) is not None:
+        return needless
     for words in _UNSUPPORTED:
         if all((cursor.peek(i) if i else cursor.key) == word for i, word in enumerate(words)):
             while cursor.key != "":
@@ -126,15 +137,29 @@ def _refused(cursor: Cursor, start: int) -> Statement:
     raise cursor.error()
 
 
-def _create_table(cursor: Cursor) -> Statement:
-    if_not_exists = cursor.take_words("if", "not", "exists")
+def _new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
     name = parse_qualified_name(cursor)
+    if is_temporary and name[:-1] not in ((), (PG_TEMP,)):
+        raise SQLParseError("cannot create temporary relation in non-temporary schema")
+    return (PG_TEMP, name[-1]) if is_temporary else name
+
+
+def _on_commit(cursor: Cursor) -> None:
+    if cursor.take_words("on", "commit") and not cursor.take_words("preserve", "rows"):
+        raise UnsupportedFeature("Only ON COMMIT PRESERVE ROWS is supported: a temporary table ends with its session")
+
+
+def _create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
+    if_not_exists = cursor.take_words("if", "not", "exists")
+    name = _new_name(cursor, is_temporary=is_temporary)
+    _on_commit(cursor)
     if cursor.take("as"):
         return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, query=parse_query(cursor))
     if cursor.key == "(" and cursor.peek() == "like":
         like, like_parts = parse_like(cursor)
         return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, like=like, like_parts=like_parts)
     elements = parse_table_elements(cursor)
+    _on_commit(cursor)
     partitioned_by: tuple[Node, ...] = ()
     clustered_by = shards = None
     while cursor.key in ("partitioned", "clustered"):
@@ -186,11 +211,14 @@ def _drop(cursor: Cursor) -> Statement:
     kind = cursor.advance()
     if_exists = cursor.take_words("if", "exists")
     names = [parse_qualified_name(cursor)]
-    while kind != "table" and cursor.take(","):
+    while cursor.take(","):
         names.append(parse_qualified_name(cursor))
     cascade = cursor.take("cascade")
     if not cascade:
         cursor.take("restrict")
+    if kind == "table" and len(names) > 1:
+        head = "DROP TABLE IF EXISTS" if if_exists else "DROP TABLE"
+        return statement_tree.ScriptNode("DROP", tuple(f"{head} {quoted_name(*name)}" for name in dict.fromkeys(names)))
     return statement_tree.DropNode(kind=kind, names=tuple(names), if_exists=if_exists, cascade=cascade)
 
 
@@ -206,7 +234,7 @@ def _alter(cursor: Cursor) -> Statement:
         return parse_alter_repository(cursor)
     if cursor.key in ("publication", "subscription"):
         return parse_alter_replication(cursor)
-    if not cursor.take("table"):
+    if not (cursor.take("table") or cursor.take("view")):
         cursor.rewind(start)
         missing = parse_missing(cursor)
         return missing if missing is not None else _refused(cursor, start)
@@ -267,6 +295,9 @@ _STATEMENTS: Final[dict[str, Callable[[Cursor], Statement]]] = {
     "truncate": parse_truncate,
     "merge": parse_merge,
     "with": parse_with,
+    "prepare": parse_prepare,
+    "execute": parse_execute,
+    "comment": parse_comment,
     "create": _create,
     "drop": _drop,
     "alter": _alter,

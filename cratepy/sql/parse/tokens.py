@@ -52,7 +52,18 @@ class Cursor:
     quoted), a string's characters, a number's digits.
     """
 
-    __slots__ = ("_keys", "_starts", "_texts", "end", "index", "key", "parameters", "positional", "source")
+    __slots__ = (
+        "_keys",
+        "_starts",
+        "_texts",
+        "end",
+        "index",
+        "key",
+        "parameters",
+        "positional",
+        "source",
+        "unenforced",
+    )
 
     def __init__(self, source: str, keys: list[str], texts: list[str], starts: list[int], end: int) -> None:
         self.source = source
@@ -66,6 +77,8 @@ class Cursor:
         #: The highest parameter number met so far, and how many ``?`` there were.
         self.parameters = 0
         self.positional = 0
+        #: Constraints and locks that were read over, each as a sentence that says why it cannot be had.
+        self.unenforced: list[str] = []
 
     @property
     def text(self) -> str:
@@ -87,6 +100,9 @@ class Cursor:
         self.index += 1
         self.key = self._keys[self.index]
         return text
+
+    def skip_rest(self) -> None:
+        self.rewind(len(self._texts))
 
     def rewind(self, index: int) -> None:
         self.index = index

@@ -29,8 +29,8 @@ WITH low AS (SELECT id FROM stock WHERE n < 10) UPDATE stock SET note = 'low' WH
 --> UPDATE 1
 WITH RECURSIVE c(i) AS (SELECT 6 UNION ALL SELECT i + 1 FROM c WHERE i < 7) INSERT INTO stock (id) SELECT i FROM c
 --> INSERT 0 2
-WITH gone AS (DELETE FROM stock WHERE id > 5 RETURNING id, n) INSERT INTO moves (id, n) SELECT * FROM gone
---> INSERT 0 2
+WITH kept AS (INSERT INTO moves (id, n) SELECT id, n FROM stock WHERE id > 5 RETURNING id) DELETE FROM stock USING kept WHERE kept.id = stock.id
+--> DELETE 2
 WITH u(k) AS (UPDATE stock SET n = n + 1 WHERE id = 3 RETURNING id, o), i AS (INSERT INTO moves VALUES (3, 0, 'w')) SELECT * FROM u
 --> [(3, 'x')]
 WITH none AS (DELETE FROM stock WHERE false RETURNING *) SELECT count(*) FROM none

@@ -1,0 +1,117 @@
+"""Statements that a session answers by running others: PREPARE and EXECUTE, ``DROP TABLE a, b``, a constraint for rows that are there."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.errors import (
+    CheckViolation,
+    CrateError,
+    DuplicateStatement,
+    InvalidStatementName,
+    NotNullViolation,
+    SQLParseError,
+    TooManyRequests,
+    TypeMismatch,
+)
+from cratepy.execution.chains import all_rows
+from cratepy.execution.results import Result
+from cratepy.functions.casts import convert
+from cratepy.functions.conversions import can_cast
+from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.model.expressions import Literal
+from cratepy.model.names import quoted_name
+from cratepy.model.plan import CommandPlan, CompiledStatement, ConstraintPlan, ExecutePlan, PreparePlan, ScriptPlan
+from cratepy.model.types import TEXT
+from cratepy.sql.analyze.typing import exact_number
+
+if TYPE_CHECKING:
+    from cratepy.server.session import Session
+
+
+async def run_text(session: Session, text: str) -> Result:
+    return await session.execute(await session.compile(text))
+
+
+async def prepare(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, PreparePlan)
+    if plan.name in session.prepared:
+        raise DuplicateStatement(f'prepared statement "{plan.name}" already exists')
+    if len(session.prepared) >= limits.PG_STATEMENTS_MAX:
+        raise TooManyRequests(f"A session has at most {limits.PG_STATEMENTS_MAX} prepared statements")
+    checked = await session.compile(plan.text, plan.types)
+    session.prepared[plan.name] = replace(plan, types=checked.parameter_types)
+    return Result()
+
+
+async def _prepared(session: Session, plan: ExecutePlan) -> CompiledStatement:
+    known = session.prepared.get(plan.name)
+    if known is None:
+        raise InvalidStatementName(f'prepared statement "{plan.name}" does not exist')
+    if len(known.types) != len(plan.arguments):
+        raise SQLParseError(
+            f'prepared statement "{plan.name}" takes {len(known.types)} parameters, not {len(plan.arguments)}'
+        )
+    return await session.compile(known.text, known.types)
+
+
+async def described_execute(session: Session, compiled: CompiledStatement) -> CompiledStatement:
+    """An EXECUTE with the columns and the tag of what it runs, which only its session knows."""
+    assert isinstance(compiled.plan, ExecutePlan)
+    inner = await _prepared(session, compiled.plan)
+    return replace(compiled, columns=inner.columns, tag=inner.tag, is_cacheable=False)
+
+
+async def execute(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, ExecutePlan)
+    inner, context = await _prepared(session, plan), session.context(compiled, parameters)
+    values = []
+    for number, (given, wanted) in enumerate(zip(plan.arguments, inner.parameter_types, strict=True), 1):
+        if not can_cast(given.type, wanted, explicit=given.type == TEXT):
+            raise TypeMismatch(f"parameter ${number} of type {given.type.name} cannot be cast to {wanted.name}")
+        exact = exact_number(given) if isinstance(given, Literal) and wanted.kind == "numeric" else given
+        values.append(convert(value_of(exact, NO_COLUMNS, context), exact.type, wanted, is_implicit=True))
+    return await session.execute(inner, values)
+
+
+async def run_script(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, ScriptPlan)
+    for text in plan.texts if plan.are_independent else ():
+        await session.compile(text)
+    notices: list[str] = []
+    for done, text in enumerate(plan.texts):
+        try:
+            notices += (await run_text(session, text)).notices
+        except CrateError as error:
+            if not done:
+                raise
+            raise type(error)(f"{error.message} ({done} of {len(plan.texts)} steps were done)") from error
+    return Result(rowcount=0, notices=tuple(notices))
+
+
+async def add_constraint(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """The rows are checked before, and again afterwards for those that were written in between."""
+    plan = compiled.plan
+    assert isinstance(plan, ConstraintPlan)
+    table = quoted_name(plan.table.schema, plan.table.name)
+
+    async def is_violated() -> bool:
+        await run_text(session, f"REFRESH TABLE {table}")
+        return bool(
+            await all_rows(await run_text(session, f"SELECT 1 FROM {table} WHERE NOT ({plan.condition}\n) LIMIT 1"))
+        )
+
+    if not await is_violated():
+        result = await session.execute(replace(compiled, plan=CommandPlan(command=plan.command), may_recompile=False))
+        if not await is_violated():
+            return result
+        await run_text(session, f"ALTER TABLE {table} {plan.undo}")
+    error = NotNullViolation if plan.is_not_null else CheckViolation
+    raise error(f"Some rows of {plan.table} do not satisfy {plan.condition}")

@@ -1,0 +1,45 @@
+"""Drops temporary tables whose session has ended: each node those of its own sessions, the master those of nodes that are gone."""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError
+from cratepy.model.commands import DropSchema
+from cratepy.model.state import ClusterState
+from cratepy.model.temporary import is_temporary, process_prefix
+from cratepy.server.sessions import SessionRegistry
+
+logger = logging.getLogger(__name__)
+
+
+async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegistry) -> None:
+    """Until cancelled."""
+    version, schemas = -1, set[str]()
+    while True:
+        await trio.sleep(limits.TEMPORARY_SWEEP_S)
+        state = cluster.state
+        if state.version != version:
+            version, schemas = state.version, _temporary_schemas(state)
+        if not schemas or cluster.node_id not in state.nodes:
+            continue
+        own = process_prefix(state.nodes[cluster.node_id].ephemeral_id)
+        living = tuple(process_prefix(node.ephemeral_id) for node in state.nodes.values())
+        unused = sorted(schemas.difference(session.settings.temporary_schema for session in sessions))
+        ended = tuple(
+            name for name in unused if name.startswith(own) or (cluster.is_master and not name.startswith(living))
+        )
+        if ended:
+            try:
+                await cluster.submit(DropSchema(names=ended, if_exists=True, cascade=True))
+            except CrateError as error:
+                logger.debug("temporary tables are dropped later: %s", error.message)
+
+
+def _temporary_schemas(state: ClusterState) -> set[str]:
+    names = {table.definition.name.schema for table in state.tables.values()}
+    return set(filter(is_temporary, names | {view.name.schema for view in state.views.values()}))

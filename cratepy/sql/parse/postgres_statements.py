@@ -1,0 +1,104 @@
+"""The grammar of PostgreSQL's statements that CrateDB lacks: PREPARE, EXECUTE, COMMENT, and those that have nothing to do here."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.expressions import parse_list
+from cratepy.sql.parse.queries import parse_qualified_name
+from cratepy.sql.parse.statement_tree import NoOperation, Statement
+from cratepy.sql.parse.tokens import STRING, Cursor
+from cratepy.sql.parse.typenames import parse_type
+from cratepy.sql.parse.unenforced import note_lock, note_unique
+
+_MERGED: Final = "segments are merged in the background, or by OPTIMIZE TABLE"
+_NO_INDEXES: Final = "indexes are declared with their table"
+#: First words → why the statement does nothing.
+_NEEDLESS: Final = {
+    "vacuum": _MERGED,
+    "cluster": _MERGED,
+    "reindex": _MERGED,
+    "checkpoint": "every write is on disk when it is acknowledged",
+    "create index": _NO_INDEXES,
+    "alter index": _NO_INDEXES,
+    "drop index": _NO_INDEXES,
+    "set constraints": "constraints are checked when a row is written",
+}
+#: Kinds of objects → what to use instead.
+_LACKING: Final = {
+    "type": "use TEXT with a CHECK for an enum, an OBJECT for a composite type, two columns for a range",
+    "domain": "use the base type with a CHECK",
+    "extension": "all functions are built in",
+    "trigger": "use a generated column",
+    "materialized view": "use CREATE TABLE AS",
+    "database": "use a schema",
+}
+
+
+def parse_needless(cursor: Cursor) -> Statement | None:
+    """A statement that does nothing and says so; None if it is another. Raises UnsupportedFeature for what cannot be had."""
+    for words, reason in _NEEDLESS.items():
+        if cursor.take_words(*words.split()):
+            cursor.skip_rest()
+            return NoOperation(words.upper(), notice=f"{words.upper()} does nothing: {reason}")
+    for kind, advice in _LACKING.items():
+        if cursor.take_words("create", *kind.split()):
+            raise UnsupportedFeature(f"CREATE {kind.upper()} is not supported: {advice}")
+        if cursor.take_words("drop", *kind.split(), "if", "exists"):
+            cursor.skip_rest()
+            return NoOperation(f"DROP {kind.upper()}", notice=f"there is no such {kind}, skipping")
+    if cursor.take_words("create", "unique", "index"):
+        note_unique(cursor, "INDEX")
+        cursor.skip_rest()
+        return NoOperation("CREATE INDEX")
+    if cursor.take("lock"):
+        note_lock(cursor, "LOCK TABLE")
+        cursor.skip_rest()
+        return NoOperation("LOCK TABLE")
+    return None
+
+
+def parse_comment(cursor: Cursor) -> Statement:
+    cursor.advance()
+    cursor.expect("on")
+    kind = cursor.any_word()
+    if kind not in ("table", "view", "column"):
+        cursor.skip_rest()
+        return NoOperation("COMMENT", notice="COMMENT does nothing: only tables, their columns and views keep one")
+    name, column = parse_qualified_name(cursor), None
+    if kind == "column":
+        if len(name) < 2:
+            raise cursor.error("expecting '.'")
+        name, column = name[:-1], name[-1]
+    cursor.expect("is")
+    return statement_tree.CommentNode(name=name, column=column, text="" if cursor.take("null") else cursor.string())
+
+
+def parse_prepare(cursor: Cursor) -> Statement:
+    cursor.advance()
+    if cursor.key == "transaction" and cursor.peek() == STRING:
+        raise UnsupportedFeature("PREPARE TRANSACTION is not supported: there are no transactions")
+    name = cursor.name()
+    types: list[tree.TypeName] = []
+    if cursor.take("("):
+        while not types or cursor.take(","):
+            types.append(parse_type(cursor))
+        cursor.expect(")")
+    cursor.expect("as")
+    if cursor.key not in ("select", "with", "values", "table", "(", "insert", "update", "delete", "merge"):
+        raise cursor.error("expecting {'SELECT', 'INSERT', 'UPDATE', 'DELETE', 'MERGE'}")
+    start = cursor.start
+    cursor.skip_rest()
+    return statement_tree.PrepareNode(name=name, types=tuple(types), text=cursor.snippet(start, cursor.index))
+
+
+def parse_execute(cursor: Cursor) -> Statement:
+    cursor.advance()
+    name = cursor.name()
+    arguments: tuple[tree.Node, ...] = ()
+    if cursor.take("("):
+        arguments = parse_list(cursor)
+        cursor.expect(")")
+    return statement_tree.ExecuteNode(name=name, arguments=arguments)

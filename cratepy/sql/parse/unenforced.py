@@ -1,0 +1,64 @@
+"""The grammar of constraints and locks that shards cannot enforce on their own. They are read over and noted in ``Cursor.unenforced``."""
+
+from __future__ import annotations
+
+from cratepy.sql.parse.tokens import Cursor
+
+
+def note_unique(cursor: Cursor, what: str) -> None:
+    cursor.unenforced.append(f"UNIQUE {what} is not enforced: only rows with the same primary key meet on one shard")
+
+
+def note_lock(cursor: Cursor, what: str) -> None:
+    cursor.unenforced.append(f"{what} is not enforced: there are no locks; compare _seq_no and _primary_term instead")
+
+
+def column_list(cursor: Cursor) -> list[str]:
+    cursor.expect("(")
+    names = _words(cursor, ",")
+    cursor.expect(")")
+    return names
+
+
+def _words(cursor: Cursor, between: str) -> list[str]:
+    names = [cursor.any_word()]
+    while cursor.take(between):
+        names.append(cursor.any_word())
+    return names
+
+
+def take_deferral(cursor: Cursor) -> None:
+    for words in ("not deferrable", "deferrable", "initially deferred", "initially immediate", "not valid"):
+        cursor.take_words(*words.split())
+
+
+def take_reference(cursor: Cursor) -> bool:
+    """``[FOREIGN KEY (…)] REFERENCES table …``, if it stands here."""
+    if cursor.take_words("foreign", "key"):
+        column_list(cursor)
+        cursor.expect("references")
+    elif not cursor.take("references"):
+        return False
+    table = ".".join(_words(cursor, "."))
+    if cursor.key == "(":
+        column_list(cursor)
+    if cursor.take("match"):
+        cursor.any_word()
+    while cursor.take_words("on", "delete") or cursor.take_words("on", "update"):
+        if cursor.any_word() in ("no", "set"):
+            cursor.any_word()
+    take_deferral(cursor)
+    cursor.unenforced.append(f"REFERENCES {table} is not enforced: rows of two tables are never written in one step")
+    return True
+
+
+def take_row_lock(cursor: Cursor) -> bool:
+    """``FOR UPDATE`` and its kin, if one stands here."""
+    for strength in ("update", "no key update", "share", "key share"):
+        if cursor.take_words("for", *strength.split()):
+            if cursor.take("of"):
+                _words(cursor, ",")
+            _ = cursor.take("nowait") or cursor.take_words("skip", "locked")
+            note_lock(cursor, f"FOR {strength.upper()}")
+            return True
+    return False
