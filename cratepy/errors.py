@@ -547,6 +547,24 @@ class NoTemporarySchema(UnsupportedFeature):
     sqlstate = "0A000"
 
 
+class SequenceExhausted(SQLParseError):
+    """A sequence has given its last number."""
+
+    sqlstate = "2200H"
+
+
+class NothingDrawn(SQLParseError):
+    """``currval`` or ``lastval`` before the first ``nextval`` of the session."""
+
+    sqlstate = "55000"
+
+
+class GeneratedAlways(SQLParseError):
+    """A value for a column that is GENERATED ALWAYS AS IDENTITY."""
+
+    sqlstate = "428C9"
+
+
 class InFailedTransaction(CrateError):
     code, sqlstate, label = 4000, "25P02", "InFailedTransaction"
 

@@ -662,3 +662,10 @@ SAVEPOINTS_MAX: Final = 100_000
 TEMPORARY_SWEEP_S: Final = 1.0
 #: Comments are part of the cluster state.
 COMMENT_CHARS_MAX: Final = 8192
+#: Numbers of a sequence that a node reserves ahead: at first, and at most, doubling in between. A restart skips what is left of them.
+SEQUENCE_RANGE_MIN: Final = 32
+SEQUENCE_RANGE_MAX: Final = 65_536
+#: A range is at most one in so many of the numbers that are left.
+SEQUENCE_RANGE_SHARE: Final = 256
+#: Reservations in a row that other nodes were quicker with.
+SEQUENCE_CONFLICTS_MAX: Final = 100

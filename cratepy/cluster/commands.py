@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.cluster import allocation, full_disks, rerouting, resizes, restores, roles, snapshots, table_commands
 from cratepy.cluster.publications import change_publications, publish_new_tables
+from cratepy.cluster.sequences import change_sequences
 from cratepy.cluster.subscriptions import change_subscriptions
 from cratepy.errors import (
     AnalyzerUnknown,
@@ -43,6 +44,7 @@ from cratepy.model.commands import (
     CreatePublication,
     CreateRole,
     CreateSchema,
+    CreateSequence,
     CreateSubscription,
     CreateTable,
     CreateView,
@@ -53,6 +55,7 @@ from cratepy.model.commands import (
     DropRepository,
     DropRole,
     DropSchema,
+    DropSequences,
     DropSubscription,
     DropTable,
     DropView,
@@ -65,9 +68,11 @@ from cratepy.model.commands import (
     RenameTable,
     ReportMirrors,
     RerouteShard,
+    ReserveNumbers,
     RetireNodes,
     RetryFailedShards,
     SetClusterSettings,
+    SetCounter,
     ShardFailed,
     ShardsStarted,
     SwapTables,
@@ -157,6 +162,8 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
             return change_publications(state, command)
         case CreateSubscription() | EnableSubscription() | SyncSubscription() | DropSubscription():
             return publish_new_tables(change_subscriptions(state, command, avoided))
+        case CreateSequence() | DropSequences() | ReserveNumbers() | SetCounter():
+            return change_sequences(state, command)
         case DiskFilled(node_id, level):
             noted = full_disks.note_disk(state, node_id, level)
             # There may be room now for copies that no node could have.
@@ -241,14 +248,16 @@ def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> Clu
         raise SQLParseError(f"Cannot drop reserved schema '{name}'")
     tables = {uuid for uuid, table in state.tables.items() if table.definition.name.schema == name}
     views = {key for key, view in state.views.items() if view.name.schema == name}
-    if name not in state.schemas and not tables and not views:
+    sequences = tuple(key for key, sequence in state.sequences.items() if sequence.name.schema == name)
+    if name not in state.schemas and not (tables or views or sequences):
         if command.if_exists:
             return state
         raise SchemaUnknown(f"Schema '{name}' unknown")
-    if (tables or views) and not command.cascade:
+    if (tables or views or sequences) and not command.cascade:
         raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
     for uuid in sorted(tables):
         check_replication(state.tables[uuid].definition, "DROP")
+    state = change_sequences(state, DropSequences(keys=sequences, cascade=True))
     return replace(
         _without_views(table_commands.without_tables(state, tables), views),
         schemas=tuple(known for known in state.schemas if known != name),

@@ -19,6 +19,7 @@ from cratepy.model.repositories import Repository
 from cratepy.model.roles import Role
 from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
+from cratepy.model.sequences import Counter, SequenceDefinition
 from cratepy.model.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.state import ClusterState, Coordination, DoneChange, NodeInfo, ShardRouting, TableState
 
@@ -73,6 +74,10 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removed_publications: tuple[str, ...] = ()
     subscriptions: dict[str, Subscription] = {}
     removed_subscriptions: tuple[str, ...] = ()
+    sequences: dict[str, SequenceDefinition] = {}
+    removed_sequences: tuple[str, ...] = ()
+    counters: dict[str, Counter] = {}
+    removed_counters: tuple[str, ...] = ()
 
 
 class BaseMismatch(Exception):
@@ -127,6 +132,10 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         removed_publications=_removed(old.publications, new.publications),
         subscriptions=_changed(old.subscriptions, new.subscriptions),
         removed_subscriptions=_removed(old.subscriptions, new.subscriptions),
+        sequences=_changed(old.sequences, new.sequences),
+        removed_sequences=_removed(old.sequences, new.sequences),
+        counters=_changed(old.counters, new.counters),
+        removed_counters=_removed(old.counters, new.counters),
     )
 
 
@@ -158,6 +167,8 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         restores=_patched(old.restores, change.restores, change.removed_restores),
         publications=_patched(old.publications, change.publications, change.removed_publications),
         subscriptions=_patched(old.subscriptions, change.subscriptions, change.removed_subscriptions),
+        sequences=_patched(old.sequences, change.sequences, change.removed_sequences),
+        counters=_patched(old.counters, change.counters, change.removed_counters),
         next_oid=change.next_oid,
     )
 

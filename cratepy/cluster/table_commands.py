@@ -108,10 +108,12 @@ def without_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
     uuids = {*uuids, *(mirror.uuid for mirror in _mirrors(state, (state.tables[uuid].definition for uuid in uuids)))}
     dropped = (*state.dropped, *(uuid for uuid in state.tables if uuid in uuids))
     names = [definition.name for definition in definitions if definition.is_relation]
+    owners = tuple(f"{definition.oid}." for definition in definitions if definition.is_relation)
     return replace(
         state,
         roles=roles.forget_relations(state.roles, names) if names else state.roles,
         tables={uuid: table for uuid, table in state.tables.items() if uuid not in uuids},
+        counters={key: counter for key, counter in state.counters.items() if not key.startswith(owners)},
         dropped=dropped[-limits.DROPPED_TABLES_MAX :],
     )
 
@@ -342,7 +344,11 @@ def _check_primaries(table: TableState) -> None:
 
 
 def relation_exists(state: ClusterState, name: RelationName) -> bool:
-    return str(name) in state.views or state.table(name) is not None
+    return (
+        str(name) in state.views
+        or state.table(name) is not None
+        or any(known.name == name for known in state.sequences.values())
+    )
 
 
 # --- partitions ------------------------------------------------------------------------------------------------------

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from cratepy.model.plan import PreparePlan
 from cratepy.model.state import ClusterState, NodeInfo
 from cratepy.records import dataclass
 
@@ -89,6 +90,10 @@ class SessionEntry:
     last_job_id: str | None = None
     settings: tuple[tuple[str, str], ...] = ()
     cursors: tuple[CursorEntry, ...] = ()
+    backend_pid: int = -1
+    #: As pg_stat_activity words it.
+    state: str = "idle"
+    prepared: tuple[PreparePlan, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -51,6 +51,7 @@ from cratepy.model.plan import (
     RestoreSnapshotPlan,
     RolePlan,
     ScriptPlan,
+    SessionCallsPlan,
     SetPlan,
     ShowPlan,
     StatementContext,
@@ -156,6 +157,7 @@ class PlanExecutor:
                 | DeclarePlan()
                 | FetchPlan()
                 | ClosePlan()
+                | SessionCallsPlan()
                 | ScriptPlan()
                 | ConstraintPlan()
                 | PreparePlan()

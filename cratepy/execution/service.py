@@ -48,6 +48,7 @@ from cratepy.execution.plans import PlanExecutor
 from cratepy.execution.replication.replicator import Replicator
 from cratepy.execution.rerouting import Recompile, Rerouting
 from cratepy.execution.results import BulkItem, Result, runs_of
+from cratepy.execution.sequences import Sequences
 from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
 from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.system.tables import SystemTables
@@ -93,6 +94,7 @@ class ExecutionService:
         spill_path: Path | None = None,
         sessions: Callable[[], Sequence[SessionEntry]] = no_entries,
         places: RepositoryPlaces = NO_PLACES,
+        sequences: Sequences | None = None,
     ) -> None:
         self._cluster = cluster
         self._store = store
@@ -149,6 +151,7 @@ class ExecutionService:
             store=store,
             engine=engine,
             transport=cluster.transport,
+            sequences=sequences,
             run_query=self.run_query,
             show_everywhere=self._replicator.show_everywhere,
             clock=clock,

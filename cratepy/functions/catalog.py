@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import field
 from typing import Final
 
-from cratepy.errors import RelationUnknown, SchemaUnknown
+from cratepy.errors import NothingDrawn, RelationUnknown, SchemaUnknown
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog_facts import CatalogFacts
 from cratepy.model.names import DEFAULT_SCHEMA, RelationName, quote_identifier
@@ -19,6 +19,7 @@ from cratepy.model.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_
 from cratepy.model.plan import StatementContext
 from cratepy.model.roles import Access
 from cratepy.model.schema import CheckConstraint, TableDefinition, ViewDefinition, primary_key_name
+from cratepy.model.sequences import SequenceDefinition, own_sequences
 from cratepy.model.state import ClusterState
 from cratepy.model.temporary import is_temporary
 from cratepy.records import dataclass
@@ -58,6 +59,7 @@ class _Index:
     tables: dict[int, TableDefinition] = field(default_factory=dict)
     views: dict[int, ViewDefinition] = field(default_factory=dict)
     constraints: dict[int, str] = field(default_factory=dict)
+    sequences: dict[int, SequenceDefinition] = field(default_factory=dict)
 
     def add(self, oid: int, name: RelationName) -> None:
         self.names[oid] = name
@@ -89,6 +91,9 @@ def _index(context: StatementContext) -> _Index:
     for view in facts.views:
         index.add(view.oid, view.name)
         index.views[view.oid] = view
+    for sequence in facts.sequences:
+        index.add(sequence.oid, sequence.name)
+        index.sequences[sequence.oid] = sequence
     _LAST[:] = [(facts, index), *_LAST[:1]]
     return index
 
@@ -209,6 +214,29 @@ def _is_other_temporary(context: StatementContext, oid: int) -> bool:
     return name is not None and is_temporary(name) and name not in context.search_path
 
 
+def sequence_of(context: StatementContext, name: str | int) -> SequenceDefinition:
+    """By name or oid. Raises RelationUnknown."""
+    found = _index(context).sequences.get(_regclass(context, str(name)))
+    if found is None:
+        raise RelationUnknown(f"Sequence '{name}' unknown")
+    return found
+
+
+def _current_value(context: StatementContext, name: str | int | None = None) -> int:
+    """``currval``; without a name ``lastval``."""
+    drawn = context.drawn or {}
+    key = next(reversed(drawn), "") if name is None else sequence_of(context, name).key
+    if key not in drawn:
+        raise NothingDrawn(f"{'lastval' if name is None else f'currval of {name}'} is not yet defined in this session")
+    return drawn[key]
+
+
+def _serial_sequence(context: StatementContext, table: str, column: str) -> str | None:
+    found = _index(context).tables.get(_to_regclass(context, table) or 0)
+    owned = own_sequences([found] if found else [])
+    return next((sequence.sql_name for sequence in owned if sequence.column == column), None)
+
+
 def _declaration(name: str, types: str, row: Callable[..., object]) -> Declaration:
     return Declaration(
         name=name,
@@ -242,6 +270,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declaration("obj_description", "integer,text -> text; integer -> text", _comment),
     _declaration("col_description", "integer,integer -> text", _column_comment),
     _declaration("pg_is_other_temp_schema", "integer -> boolean", _is_other_temporary),
+    _declaration("currval", "text -> bigint; regclass -> bigint", _current_value),
+    _declaration("lastval", "-> bigint", _current_value),
+    _declaration("pg_get_serial_sequence", "text,text -> text", _serial_sequence),
     _declaration("to_regclass", "text -> regclass", _to_regclass),
     _declaration("pg_table_is_visible", "integer -> boolean", _is_visible),
     _declaration("pg_get_constraintdef", "integer -> text; integer,boolean -> text", _constraint),
@@ -280,6 +311,7 @@ def facts_for(state: ClusterState, user: str) -> CatalogFacts:
         ),
         tuple(view for view in state.views.values() if access.sees(*_parts(view.name))),
         state.roles,
+        tuple(sequence for sequence in state.all_sequences() if access.sees(*sequence.guarded_as)),
     )
     _FACTS[:] = [(state, user, made)]
     return made

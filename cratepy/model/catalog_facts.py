@@ -6,6 +6,7 @@ import msgspec
 
 from cratepy.model.roles import Role
 from cratepy.model.schema import TableDefinition, ViewDefinition
+from cratepy.model.sequences import SequenceDefinition
 
 
 class CatalogFacts(msgspec.Struct, frozen=True):
@@ -15,3 +16,4 @@ class CatalogFacts(msgspec.Struct, frozen=True):
     views: tuple[ViewDefinition, ...] = ()
     #: Users and roles by name, but the superuser.
     roles: dict[str, Role] = {}
+    sequences: tuple[SequenceDefinition, ...] = ()

@@ -14,8 +14,16 @@ from cratepy.model.names import RelationName
 from cratepy.model.publications import Publication, PublishedTables, Subscription
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import JwtIdentity, Privilege, Role
-from cratepy.model.schema import CheckConstraint, ColumnDefinition, SettingValue, TableDefinition, ViewDefinition
+from cratepy.model.schema import (
+    CheckConstraint,
+    ColumnDefinition,
+    SequenceOptions,
+    SettingValue,
+    TableDefinition,
+    ViewDefinition,
+)
 from cratepy.model.search import AnalyzerDefinition, IndexDefinition
+from cratepy.model.sequences import Counter
 from cratepy.model.snapshots import RunningRestore, RunningSnapshot, SnapshotState
 
 
@@ -409,6 +417,36 @@ class DropSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="drop_sub
     name: str
 
 
+class CreateSequence(msgspec.Struct, frozen=True, tag_field="$", tag="create_sequence", kw_only=True):
+    name: RelationName
+    options: SequenceOptions
+    if_not_exists: bool = False
+
+
+class DropSequences(msgspec.Struct, frozen=True, tag_field="$", tag="drop_sequences", kw_only=True):
+    """With ``cascade`` the defaults that use them go, too."""
+
+    keys: tuple[str, ...]
+    cascade: bool = False
+
+
+class ReserveNumbers(msgspec.Struct, frozen=True, tag_field="$", tag="reserve_numbers", kw_only=True):
+    """Move a counter on to ``last``. Fails with VersionConflict unless it is as ``seen``."""
+
+    key: str
+    seen: Counter | None
+    last: int
+
+
+class SetCounter(msgspec.Struct, frozen=True, tag_field="$", tag="set_counter", kw_only=True):
+    """``setval`` and RESTART."""
+
+    key: str
+    last: int
+    is_taken: bool
+
+
+SequenceCommand = CreateSequence | DropSequences | ReserveNumbers | SetCounter
 PublicationCommand = CreatePublication | AlterPublication | DropPublication
 SubscriptionCommand = CreateSubscription | EnableSubscription | SyncSubscription | DropSubscription
 Command = (
@@ -454,4 +492,5 @@ Command = (
     | ReportMirrors
     | PublicationCommand
     | SubscriptionCommand
+    | SequenceCommand
 )

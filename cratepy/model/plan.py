@@ -29,6 +29,7 @@ from cratepy.model.names import RelationName
 from cratepy.model.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.repositories import Repository
 from cratepy.model.schema import SettingValue
+from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.types import DataType, Field
 
 
@@ -163,6 +164,8 @@ class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_on
     #: Targets that a dynamic table does not have yet (or of which it has only seen ``[]``), and the types of their values;
     #: undefined if they must tell. In DO UPDATE the i-th of them is Column ``-(NEW_COLUMN_IDS + i)``.
     new_columns: tuple[Field, ...] = ()
+    #: Columns whose NULLs are replaced by numbers of a sequence.
+    numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
 
 
 class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_only=True):
@@ -476,6 +479,16 @@ class ExecutePlan(msgspec.Struct, frozen=True, tag_field="$", tag="execute", kw_
     arguments: tuple[Expression, ...]
 
 
+class SessionCallsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="session_calls", kw_only=True):
+    """A query with functions that have to wait, such as ``nextval``, by their place in its select list.
+
+    The query gives their arguments there, as a JSON array, and the session calls them row by row.
+    """
+
+    query: QueryPlan
+    calls: tuple[tuple[int, str], ...]
+
+
 Plan = (
     QueryPlan
     | InsertPlan
@@ -512,6 +525,7 @@ Plan = (
     | ConstraintPlan
     | PreparePlan
     | ExecutePlan
+    | SessionCallsPlan
     | NoOperationPlan
 )
 
@@ -558,6 +572,10 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     settings: dict[str, SettingValue] = {}
     #: The number of the client's session, as sys.jobs shows it.
     session_id: int = 0
+    #: What PostgreSQL's clients know their session by; -1 over HTTP.
+    backend_pid: int = -1
+    #: The session's own record of the last number that it drew from each sequence, the newest at the end.
+    drawn: dict[str, int] | None = None
     #: Only for statements that ask for names and definitions by oid (``regclass::text``, ``pg_get_indexdef``).
     catalog: CatalogFacts | None = None
     #: What ``set_config`` wrote while the statement ran on its handler, and whether locally; the session takes it over afterwards.

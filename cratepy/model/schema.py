@@ -23,6 +23,23 @@ from cratepy.model.types import BIGINT, DOUBLE, OBJECT, REAL, TEXT, DataType
 SettingValue = bool | int | float | str | None
 
 
+class SequenceOptions(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """Which numbers a sequence gives."""
+
+    type: DataType
+    start: int
+    increment: int
+    minimum: int
+    maximum: int
+
+
+class Identity(msgspec.Struct, frozen=True, gc=False):
+    """A column's own sequence. ``kind``: ``serial``, ``by default`` or ``always``."""
+
+    kind: str
+    options: SequenceOptions
+
+
 class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """A top-level column. Sub-columns of an object column are the fields of its type."""
 
@@ -43,6 +60,7 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     has_columnstore: bool = True
     #: A whole number was the first value of a column that nobody declared: a fraction makes it double precision.
     is_guessed: bool = False
+    identity: Identity | None = None
     comment: str = ""
 
     def is_widened_by(self, new: DataType) -> bool:

@@ -17,6 +17,7 @@ from cratepy.model.plan import (
     InsertPlan,
     Plan,
     QueryPlan,
+    SessionCallsPlan,
     UpdatePlan,
     direct_leaf,
     key_read,
@@ -38,7 +39,7 @@ def searched_tables(plan: Plan) -> Iterator[tuple[str, str]]:
             yield from searched_tables(plan.insert)
         case UpdatePlan() | DeletePlan():
             yield from _of_query(plan.find)
-        case DeclarePlan() | CopyToPlan():
+        case DeclarePlan() | CopyToPlan() | SessionCallsPlan():
             yield from _of_query(plan.query)
         case _:
             return

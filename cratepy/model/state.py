@@ -18,6 +18,7 @@ from cratepy.model.repositories import Repository
 from cratepy.model.roles import Role
 from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
+from cratepy.model.sequences import Counter, SequenceDefinition, own_sequences
 from cratepy.model.snapshots import RunningRestore, RunningSnapshot
 
 
@@ -150,6 +151,9 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     #: Logical replication, by name.
     publications: dict[str, Publication] = {}
     subscriptions: dict[str, Subscription] = {}
+    #: Made by CREATE SEQUENCE, by oid; and the counters of all sequences that were used, by their keys.
+    sequences: dict[str, SequenceDefinition] = {}
+    counters: dict[str, Counter] = {}
     #: The next oid for a table or view; oids are never used again.
     next_oid: int = 16_384
 
@@ -164,6 +168,10 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
             if table.definition.name == name and table.definition.is_relation:
                 return table
         return None
+
+    def all_sequences(self) -> list[SequenceDefinition]:
+        """Those of columns, too (linear in columns)."""
+        return [*self.sequences.values(), *own_sequences(table.definition for table in self.tables.values())]
 
     def current(self, uuid: str) -> TableState | None:
         """The table or partition with this uuid, or the one that a resize has put in its place (linear in tables then)."""

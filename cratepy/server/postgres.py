@@ -8,6 +8,7 @@ while its statement runs is cancelled at once (``sockets.ClientPoll``).
 from __future__ import annotations
 
 import secrets
+import zlib
 from collections.abc import Callable
 from dataclasses import field
 
@@ -48,7 +49,8 @@ class PostgresServer(ClientListener):
         self._services = services
         self._tls = tls
         self._authenticator = authenticator or default_authenticator(services)
-        self._registry = _Registry()
+        # Nodes begin far apart, so that a pid that reaches the wrong node means nobody there.
+        self._registry = _Registry(next_process_id=zlib.crc32(services.cluster.node_id.encode()))
 
     async def _serve_client(self, client: ClientSocket) -> None:
         decoder = FrontendDecoder(message_bytes_max=limits.LOGIN_MESSAGE_BYTES_MAX)
@@ -80,6 +82,7 @@ class PostgresServer(ClientListener):
         decoder.message_bytes_max = limits.PG_MESSAGE_BYTES_MAX
         session = open_session(message, self._services, user, client)
         key = self._new_key()
+        session.backend_pid = key.process_id
         greet(client, message, session, key)
         await client.flush()
         return PostgresConnection(client, decoder, session, self._conversations), key
@@ -95,12 +98,13 @@ class PostgresServer(ClientListener):
                         scope.cancel()
 
                 client.when_hung_up(hang_up)
+                connection.session.terminate = scope.cancel
                 with scope:
                     try:
                         await connection.run()
                     finally:
                         client.when_hung_up(None)
-                if self._conversations.is_stopping and not connection.is_gone:
+                if (self._conversations.is_stopping or scope.cancel_called) and not connection.is_gone:
                     with trio.move_on_after(limits.GOODBYE_S):
                         await connection.say_goodbye()
         finally:

@@ -27,6 +27,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BulkItem, Result
+from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog import facts_for
 from cratepy.model.access_paths import CLOSED_PATHS
 from cratepy.model.expressions import Expression
@@ -137,6 +138,7 @@ class SessionServices:
     execution: Execution
     compiler: Compiler
     constant_values: ConstantValues | None = None
+    sequences: Sequences | None = None
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
 
 
@@ -177,6 +179,11 @@ class Session:
         self.block = TransactionBlock()
         #: Made by PREPARE, by name.
         self.prepared: dict[str, PreparePlan] = {}
+        #: See :class:`StatementContext`.
+        self.drawn: dict[str, int] = {}
+        self.backend_pid = -1
+        #: Ends the connection; PostgreSQL's listener sets it.
+        self.terminate: Callable[[], None] = lambda: None
         #: Who holds prepared statements; called with a name, or None for all.
         self.deallocate: Callable[[str | None], bool] = lambda name: False
         #: Tables that the session has written to, each with those of its partitions (or itself) that were refreshed since.
@@ -410,6 +417,8 @@ class Session:
             parameter_types=compiled.parameter_types,
             search_path=self.settings.search_path,
             settings=self._context_settings,
+            backend_pid=self.backend_pid,
+            drawn=self.drawn,
             catalog=facts_for(services.cluster.state, self.user) if compiled.reads_catalog else None,
         )
 

@@ -32,6 +32,7 @@ from cratepy.model.plan import (
     PreparePlan,
     ResetPlan,
     ScriptPlan,
+    SessionCallsPlan,
     SetPlan,
     ShowPlan,
     TransactionPlan,
@@ -41,6 +42,7 @@ from cratepy.model.temporary import DISCARD_TEMPORARY
 from cratepy.model.types import TEXT
 from cratepy.server import nested_statements
 from cratepy.server.cursors import Cursor
+from cratepy.server.session_calls import run_session_calls
 from cratepy.server.transactions import run_transaction_statement
 
 if TYPE_CHECKING:
@@ -125,6 +127,7 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
         tag="SELECT",
         is_cacheable=False,
         state_version=compiled.state_version,
+        reads_catalog=compiled.reads_catalog,
     )
     context = session.context(query, parameters)
     # No timeout: it is for statements, and the cursor lives on after DECLARE.
@@ -177,6 +180,7 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     if plan.discards_session:
         await session.close_cursors()
         session.settings.reset(None)
+        session.drawn.clear()
         if session.settings.temporary_schema is not None:
             await nested_statements.run_text(session, DISCARD_TEMPORARY)
     return Result(rowcount=0)
@@ -221,4 +225,5 @@ SESSION_PLANS: Final[dict[type, Handler]] = {
     DeallocatePlan: _deallocate_plan,
     ExplainPlan: _explain,
     NoOperationPlan: _no_operation,
+    SessionCallsPlan: run_session_calls,
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.errors import TooManyRequests
@@ -14,6 +14,9 @@ from cratepy.execution.local_view import CursorEntry, SessionEntry
 if TYPE_CHECKING:
     from cratepy.server.cursors import Cursor
     from cratepy.server.session import Session
+
+
+_IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
 
 
 class SessionRegistry:
@@ -54,6 +57,9 @@ class SessionRegistry:
                 last_statement=session.last_statement,
                 last_job_id=session.last_job_id,
                 is_ssl=session.is_encrypted,
+                backend_pid=session.backend_pid,
+                state="active" if session.running_job_id else _IDLE[session.transaction_status],
+                prepared=tuple(session.prepared.values()),
                 settings=tuple((name, str(value)) for name, value in session.settings.changed_values.items()),
                 cursors=tuple(_cursor_entry(name, cursor) for name, cursor in list(session.cursors.items())),
             )

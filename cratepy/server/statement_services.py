@@ -16,18 +16,22 @@ from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
+from cratepy.execution.chains import all_rows
 from cratepy.execution.engine.constants import constant_values, fold
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.upkeep.row_counts import RowCounts
-from cratepy.model.names import RelationName
-from cratepy.model.plan import CompiledStatement, StatementContext
+from cratepy.model.names import SUPERUSER, RelationName, quoted_name
+from cratepy.model.plan import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
+from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.types import DataType
 from cratepy.server.compiling import Compiler
-from cratepy.server.session import SessionServices
+from cratepy.server.nested_statements import run_text
+from cratepy.server.session import Session, SessionServices
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
@@ -68,6 +72,7 @@ class StatementServices:
         self.engine = Engine(
             memory_bytes=engine_memory_bytes(memory_bytes), spill_path=spill_path, partitions=machine.processors()
         )
+        sequences = Sequences(cluster, self._farthest_value)
         self.execution = ExecutionService(
             cluster=cluster,
             store=self.store,
@@ -77,6 +82,7 @@ class StatementServices:
             recompile=self._recompile,
             spill_path=spill_path,
             places=places,
+            sequences=sequences,
         )
         self.row_counts = RowCounts(cluster=cluster, store=self.store)
         self._described: tuple[int, dict[RelationName, tuple[tuple[str, DataType], ...]]] = (-1, {})
@@ -95,12 +101,27 @@ class StatementServices:
             execution=self.execution,
             compiler=compiler,
             constant_values=constant_values,
+            sequences=sequences,
         )
         self.execution.sessions = self.for_sessions.sessions.entries
 
     def warm_up(self) -> None:
         """Do what the first statement would do first: system tables' columns, a cold compiler."""
         self._compile("SELECT count(*) FROM sys.nodes", SessionView(), (), self._cluster.state)
+
+    async def _farthest_value(self, sequence: SequenceDefinition) -> int | None:
+        table = quoted_name(sequence.name.schema, sequence.table)
+        function = "max" if sequence.options.increment > 0 else "min"
+        session = Session(self.for_sessions, user=SUPERUSER, aborts_transactions=False, protocol="sequence")
+        try:
+            await run_text(session, f"REFRESH TABLE {table}")
+            rows = await all_rows(
+                await run_text(session, f"SELECT {function}({quoted_name(sequence.column)}) FROM {table}")
+            )
+        finally:
+            await session.aclose()
+        value: int | None = rows[0][0]
+        return value
 
     def _recompile(
         self, compiled: CompiledStatement, context: StatementContext, without: Collection[str]
@@ -112,6 +133,8 @@ class StatementServices:
             nodes = {node_id: node for node_id, node in state.nodes.items() if node_id not in without}
             state = msgspec.structs.replace(state, nodes=nodes)
         (again,) = self._compile(compiled.text, view, compiled.parameter_types, state)
+        if isinstance(again.plan, DeclarePlan | SessionCallsPlan):  # Execution was given only the query in it.
+            return msgspec.structs.replace(again, plan=again.plan.query, columns=again.plan.query.columns)
         return again
 
     def _compile(

@@ -49,6 +49,7 @@ from cratepy.model.commands import (
     CreatePublication,
     CreateRole,
     CreateSchema,
+    CreateSequence,
     CreateSubscription,
     CreateTable,
     CreateView,
@@ -59,6 +60,7 @@ from cratepy.model.commands import (
     DropRepository,
     DropRole,
     DropSchema,
+    DropSequences,
     DropSubscription,
     DropTable,
     DropView,
@@ -71,9 +73,11 @@ from cratepy.model.commands import (
     RenameTable,
     ReportMirrors,
     RerouteShard,
+    ReserveNumbers,
     RetireNodes,
     RetryFailedShards,
     SetClusterSettings,
+    SetCounter,
     ShardFailed,
     ShardsStarted,
     SwapTables,
@@ -186,7 +190,7 @@ def _too_many_replicas(table: TableState, state: ClusterState) -> tuple[str, ...
 
 def wants_no_rows(command: Command) -> str | None:
     """The uuid of the table that must be empty: rows that are there would have no value of a new generated column."""
-    if isinstance(command, AddColumns) and any(column.generated_sql is not None for column in command.columns):
+    if isinstance(command, AddColumns) and any(column.generated_sql or column.identity for column in command.columns):
         return command.table_uuid
     return None
 
@@ -263,6 +267,10 @@ def affected(command: Command, before: ClusterState, after: ClusterState) -> int
             | AdvanceResize()
             | ReportMirrors()
         ):
+            return UNKNOWN_ROWS
+        case CreateSequence() | DropSequences():
+            return int(before.sequences != after.sequences)
+        case ReserveNumbers() | SetCounter():
             return UNKNOWN_ROWS
         case _:
             assert_never(command)

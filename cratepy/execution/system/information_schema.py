@@ -20,6 +20,7 @@ from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.partitions import partition_ident, typed_values
 from cratepy.model.schema import ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.search import part_path
+from cratepy.model.sequences import shown_default
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import required_system_columns, system_tables
 from cratepy.model.temporary import is_temporary
@@ -46,6 +47,7 @@ def schema_names(state: ClusterState) -> list[str]:
     names = {"blob", "information_schema", "pg_catalog", "sys", DEFAULT_SCHEMA, *state.schemas}
     names.update(table.definition.name.schema for table in state.tables.values())
     names.update(view.name.schema for view in state.views.values())
+    names.update(sequence.name.schema for sequence in state.sequences.values())
     return sorted(names)
 
 
@@ -207,6 +209,7 @@ def _column_row(
         definition and (printed in definition.primary_key or printed in definition.required_parts)
     )
     is_generated = column is not None and column.generated_sql is not None
+    identity = column.identity.kind.upper() if column and column.identity and column.identity.kind != "serial" else None
     digits = data_type.precision if data_type.kind == "numeric" else _NUMERIC_PRECISION.get(data_type.kind)
     return {
         "table_catalog": CATALOG_NAME,
@@ -218,13 +221,16 @@ def _column_row(
         "is_nullable": "YES" if is_nullable else "NO",
         "is_generated": "ALWAYS" if is_generated else "NEVER",
         "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,
-        "column_default": column.default_sql if column is not None else _part_default(definition, printed),
+        "column_default": shown_default(definition, column)
+        if column and definition
+        else _part_default(definition, printed),
         "character_maximum_length": data_type.length,
         "numeric_precision": digits,
         "numeric_precision_radix": None if digits is None else (10 if data_type.kind == "numeric" else 2),
         "numeric_scale": data_type.scale if data_type.kind == "numeric" else None,
         "datetime_precision": 3 if data_type.is_timestamp else None,
-        "is_identity": False,
+        "is_identity": identity is not None,
+        "identity_generation": identity,
         "udt_catalog": CATALOG_NAME,
         "udt_schema": None,
         "udt_name": type_name(data_type),

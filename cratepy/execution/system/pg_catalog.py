@@ -29,11 +29,13 @@ from cratepy.model.oids import (
 )
 from cratepy.model.pg_types import pg_type_facts
 from cratepy.model.schema import TableDefinition, primary_key_name
+from cratepy.model.sequences import shown_default
 from cratepy.model.subcolumns import known_key_part, split_path
 from cratepy.model.system_tables import required_system_columns, system_tables
 from cratepy.model.temporary import is_temporary
 from cratepy.model.types import DataType, facts, type_oid
 
+_IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12
 #: Types that have a collation, and the preferred types of their categories.
 _COLLATED: Final = frozenset({"text", "varchar", "bpchar", "name"})
@@ -112,6 +114,8 @@ def _pg_class(view: SystemView) -> Iterator[Row]:
         table = tables.get(oid)
         row = _class_row(oid, name, kind, len(columns), has_index=table is not None and bool(table.primary_key))
         yield row if table is None else row | {"relchecks": len(table.checks)}
+    for sequence in view.state.all_sequences():
+        yield _class_row(sequence.oid, sequence.name, "S", 0, has_index=False)
     for definition in user_tables(view.state):
         if definition.primary_key:
             index = RelationName(definition.name.schema, primary_key_name(definition))
@@ -159,11 +163,15 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
     required: dict[int, frozenset[str]] = {}
     defaulted: dict[int, frozenset[str]] = {}
     generated: dict[int, frozenset[str]] = {}
+    identities: dict[tuple[int, str], str] = {}
     for definition in user_tables(view.state):
         columns = definition.columns
         required[definition.oid] = frozenset(c.name for c in columns if not c.is_nullable) | set(definition.primary_key)
         generated[definition.oid] = frozenset(c.name for c in columns if c.generated_sql is not None)
-        defaulted[definition.oid] = generated[definition.oid] | {c.name for c in columns if c.default_sql is not None}
+        defaulted[definition.oid] = generated[definition.oid] | {
+            c.name for c in columns if shown_default(definition, c)
+        }
+        identities |= {(definition.oid, c.name): _IDENTITIES[c.identity.kind] for c in columns if c.identity}
     nothing: frozenset[str] = frozenset()
     for table, table_oid in system_relation_oids().items():
         required[table_oid] = required_system_columns()[table]
@@ -177,6 +185,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
                 is_required=name in required.get(oid, nothing),
                 has_default=name in defaulted.get(oid, nothing),
                 is_generated=name in generated.get(oid, nothing),
+                identity=identities.get((oid, name), ""),
             )
     for definition in user_tables(view.state):
         for number, name in enumerate(definition.primary_key, start=1):
@@ -188,7 +197,15 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
 
 
 def _attribute_row(
-    oid: int, number: int, name: str, data_type: DataType, *, is_required: bool, has_default: bool, is_generated: bool
+    oid: int,
+    number: int,
+    name: str,
+    data_type: DataType,
+    *,
+    is_required: bool,
+    has_default: bool,
+    is_generated: bool,
+    identity: str = "",
 ) -> Row:
     is_array = data_type.kind == "array"
     return {
@@ -208,7 +225,7 @@ def _attribute_row(
         "attnotnull": is_required,
         "atthasdef": has_default,
         "atthasmissing": False,
-        "attidentity": "",
+        "attidentity": identity,
         "attgenerated": "s" if is_generated else "",
         "attisdropped": False,
         "attislocal": True,
@@ -231,7 +248,7 @@ def type_modifier(data_type: DataType) -> int:
 def _pg_attrdef(view: SystemView) -> Iterator[Row]:
     for definition in user_tables(view.state):
         for number, column in enumerate(definition.columns, start=1):
-            text = column.generated_sql or column.default_sql
+            text = column.generated_sql or shown_default(definition, column)
             if text is not None:
                 yield {
                     "oid": default_oid(definition.oid, number),

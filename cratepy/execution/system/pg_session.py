@@ -1,4 +1,4 @@
-"""Rows of pg_settings and pg_cursors: what the session that asks has set and declared.
+"""Rows of pg_settings, pg_cursors, pg_prepared_statements and pg_stat_activity: the session that asks, and those beside it.
 
 A module of its own because these are not facts of the cluster: two sessions that ask at the same time are told different things.
 """
@@ -9,7 +9,10 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.names import CATALOG_NAME
+from cratepy.model.oids import DATABASE_OID, role_oid
 from cratepy.model.session_settings import SETTINGS
+from cratepy.model.types import type_oid
 
 
 def _pg_settings(view: SystemView) -> Iterator[Row]:
@@ -42,4 +45,40 @@ def _pg_cursors(view: SystemView) -> Iterator[Row]:
             }
 
 
-PROVIDERS: Final[Mapping[str, Provider]] = {"pg_cursors": _pg_cursors, "pg_settings": _pg_settings}
+def _pg_prepared_statements(view: SystemView) -> Iterator[Row]:
+    """What the session has made by PREPARE."""
+    for session in view.local.sessions():
+        for plan in session.prepared if session.id == view.context.session_id else ():
+            yield {
+                "name": plan.name,
+                "statement": plan.text,
+                "parameter_types": list(map(type_oid, plan.types)),
+                "from_sql": True,
+            }
+
+
+def _pg_stat_activity(view: SystemView) -> Iterator[Row]:
+    """PostgreSQL's clients of this node."""
+    for session in view.local.sessions():
+        if session.backend_pid > 0:
+            yield {
+                "datid": DATABASE_OID,
+                "datname": CATALOG_NAME,
+                "pid": session.backend_pid,
+                "usesysid": role_oid(session.username),
+                "usename": session.username,
+                "application_name": dict(session.settings).get("application_name", ""),
+                "client_addr": session.client_address,
+                "backend_start": session.started_ms,
+                "state": session.state,
+                "query": session.last_statement,
+                "backend_type": "client backend",
+            }
+
+
+PROVIDERS: Final[Mapping[str, Provider]] = {
+    "pg_cursors": _pg_cursors,
+    "pg_settings": _pg_settings,
+    "pg_prepared_statements": _pg_prepared_statements,
+    "pg_stat_activity": _pg_stat_activity,
+}

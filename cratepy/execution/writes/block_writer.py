@@ -19,6 +19,7 @@ from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUnknown, ShardFailed, VersionConflict
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.coercion import coerce_column
 from cratepy.execution.writes.growth import definition_of, grow, make_partitions
 from cratepy.execution.writes.identity import place_rows
@@ -28,6 +29,7 @@ from cratepy.execution.writes.program import WriteProgram
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.router import Begun, WriteReport, WriteRouter
 from cratepy.execution.writes.row_block import RowBlock, TargetValues
+from cratepy.execution.writes.steps import NumbersWanted, add_numbers
 from cratepy.execution.writes.updater import Candidates, Updater
 from cratepy.model.arrow import stored_type
 from cratepy.model.partitions import locate
@@ -72,6 +74,7 @@ class BlockWriter:
         router: WriteRouter,
         updater: Updater,
         layouts: Layouts,
+        sequences: Sequences | None,
     ) -> None:
         self._cluster = cluster
         self._engine = engine
@@ -79,6 +82,7 @@ class BlockWriter:
         self._router = router
         self._updater = updater
         self._layouts = layouts
+        self._sequences = sequences
         self.ids = IdMaker(clock)
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
 
@@ -139,7 +143,13 @@ class BlockWriter:
     ) -> tuple[RowBlock, Begun | None]:
         definition = definition_of(self._cluster, program.table_uuid, program.table)
         is_small = count <= limits.WRITE_INLINE_ROWS and count * len(program.targets) <= limits.BULK_INLINE_VALUES
+        numbers: dict[str, list[int]] = {}
+        wanted = {name: count for name, _ in program.numbered if name not in program.targets}
         for _ in range(limits.DYNAMIC_ROUNDS_MAX):
+            for name, sequence in program.numbered:
+                if missing := wanted.pop(name, 0):
+                    assert self._sequences is not None
+                    numbers[name] = await self._sequences.draw(sequence, missing, context.drawn)
             layout = self._layouts.of(definition)
             unnamed = {
                 layout.column(name).oid: frozenset(rows)
@@ -147,15 +157,19 @@ class BlockWriter:
                 if name in layout.position_by_name
             }
             block = RowBlock(layout, count, {}, dict(errors or {}), unnamed)
-            fill = partial(self._fill, block, program, read, context, is_raw=is_raw)
+            fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
             begun: Begun | None = None
-            if is_small:
-                grown = fill()
-            elif begins:
-                work = partial(self._fill_and_begin, fill, program, block, only_if_new=only_if_new)
-                grown, begun = await trio.to_thread.run_sync(work, limiter=self._threads)
-            else:
-                grown = await trio.to_thread.run_sync(fill, limiter=self._threads)
+            try:
+                if is_small:
+                    grown = fill()
+                elif begins:
+                    work = partial(self._fill_and_begin, fill, program, block, only_if_new=only_if_new)
+                    grown, begun = await trio.to_thread.run_sync(work, limiter=self._threads)
+                else:
+                    grown = await trio.to_thread.run_sync(fill, limiter=self._threads)
+            except NumbersWanted as lacking:
+                wanted = lacking.counts
+                continue
             if not grown:
                 if begun is None:
                     place_rows(block, self._cluster.state)
@@ -177,6 +191,7 @@ class BlockWriter:
         block: RowBlock,
         program: WriteProgram,
         read: ReadColumns,
+        numbers: Mapping[str, list[int]],
         context: StatementContext,
         *,
         is_raw: bool,
@@ -187,6 +202,7 @@ class BlockWriter:
         for name, values in zip(program.targets, read(block.errors), strict=True):
             coerce_column(block, name, values, told.get(name), grown, is_raw=is_raw)
         if not grown:
+            add_numbers(block, dict(program.numbered), numbers)
             program.complete(block, self._engine, context, self.ids.take)
         return grown
 

@@ -42,6 +42,7 @@ from cratepy.model.expressions import Expression, Literal, Parameter
 from cratepy.model.names import RelationName
 from cratepy.model.plan import InsertPlan, StatementContext
 from cratepy.model.relations import Item
+from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.types import DataType, Field
 from cratepy.records import dataclass
@@ -85,6 +86,7 @@ class WriteProgram:
     overwrites: bool = False
     #: Targets that may be new columns, and the types of their values; see InsertPlan.
     new_columns: tuple[Field, ...] = ()
+    numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
 
     def complete(self, block: RowBlock, engine: Engine, context: StatementContext, take_ids: TakeIds) -> None:
         """Everything between the target columns and rows that can be written. Bad rows are added to ``block.errors``."""
@@ -116,6 +118,7 @@ def insert_program(
         else Changes(conflict.assignments, plan.generated, plan.checks, conflict.condition),
         overwrites=overwrites,
         new_columns=plan.new_columns,
+        numbered=plan.numbered,
     )
 
 
@@ -210,7 +213,7 @@ def _given(value: Any, data_type: DataType) -> Any:
 
 def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
     """The plan for one row of this version of its table; None if it needs columns."""
-    if plan.rows is None or len(plan.rows) != 1 or plan.returning or plan.new_columns:
+    if plan.rows is None or len(plan.rows) != 1 or plan.returning or plan.new_columns or plan.numbered:
         return None
     if not is_placed_by_row(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
         return None

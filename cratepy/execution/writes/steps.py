@@ -11,20 +11,20 @@ The ids are in :mod:`~cratepy.execution.writes.identity`, the lengths in :mod:`~
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence, Set
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence, Set
 from typing import Any, TypeAlias
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.errors import CheckViolation, NotNullViolation, NotUtf8, SQLParseError
+from cratepy.errors import CheckViolation, CrateError, NotNullViolation, NotUtf8, SQLParseError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.identity import key_column
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.lengths import is_limited, limited
 from cratepy.execution.writes.row_block import RowBlock, json_texts
 from cratepy.execution.writes.row_expressions import evaluate, is_deterministic
-from cratepy.execution.writes.values import at_rest, by_row, column_of_values, values_of
+from cratepy.execution.writes.values import at_rest, by_row, column_of_raw_values, column_of_values, values_of
 from cratepy.functions.casts import plain_text
 from cratepy.functions.evaluate import subexpressions, value_of
 from cratepy.model import compute as pc
@@ -70,6 +70,28 @@ def check_texts(block: RowBlock) -> None:
 
 
 # --- values that are computed ----------------------------------------------------------------------------------------
+
+
+class NumbersWanted(Exception):
+    """So many rows of a block wait for a number, by column. Drawing may have to wait, which no step can."""
+
+    def __init__(self, counts: dict[str, int]) -> None:
+        self.counts = counts
+
+
+def add_numbers(block: RowBlock, names: Iterable[str], numbers: Mapping[str, list[int]]) -> None:
+    """Numbers of sequences in the place of these columns' NULLs. Raises NumbersWanted."""
+    rows = {name: _null_rows(block, block.layout.column(name).oid) for name in names}
+    if wanted := {name: len(nulls) for name, nulls in rows.items() if len(nulls) > len(numbers.get(name, ()))}:
+        raise NumbersWanted(wanted)
+    for name, nulls in rows.items():
+        if nulls:
+            column = block.layout.column(name)
+            errors: dict[int, CrateError] = {}
+            new = column_of_raw_values(numbers[name][: len(nulls)], column.type, errors)
+            block.errors.update({nulls[place]: error for place, error in errors.items()})
+            given = block.columns.get(column.oid)
+            block.columns[column.oid] = new if given is None else pc.replace_with_mask(given, given.is_null(), new)
 
 
 def add_defaults(block: RowBlock, defaults: Sequence[Item], engine: Engine, context: StatementContext) -> None:

@@ -39,6 +39,7 @@ from cratepy.execution.cpu import Workers
 from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
+from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.begun import BegunWrite
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.changes import Changer
@@ -94,6 +95,7 @@ class WriteService:
         show_everywhere: Callable[[Shard], Awaitable[bool]],
         transport: Transport | None = None,
         clock: Clock | None = None,
+        sequences: Sequences | None = None,
     ) -> None:
         clock = SystemClock() if clock is None else clock
         self._cluster = cluster
@@ -111,7 +113,13 @@ class WriteService:
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
         updater = Updater(cluster=cluster, engine=engine, router=router, reader=reader, layouts=layouts)
         blocks = BlockWriter(
-            cluster=cluster, engine=engine, clock=clock, router=router, updater=updater, layouts=layouts
+            cluster=cluster,
+            engine=engine,
+            clock=clock,
+            router=router,
+            updater=updater,
+            layouts=layouts,
+            sequences=sequences,
         )
         key_reads = KeyReads(cluster=cluster, store=store, engine=engine, workers=Workers())
         singles = SingleChanges(cluster=cluster, router=router, primary=self._primary, key_reads=key_reads)

@@ -217,10 +217,10 @@ def _with_default(context: Context, node: statement_tree.AlterTableNode, table: 
         raise UnsupportedFeature(f"Changing the DEFAULT of a part of an object column is not supported: {shown}")
     column = table.column(path[0])
     assert column is not None
-    if column.generated_sql is not None:
+    if column.generated_sql is not None or (column.identity is not None and column.identity.kind != "serial"):
         raise UnsupportedFeature(f"Generated column `{shown}` cannot have a DEFAULT")
     sql = None if node.default is None else default_text(context, shown, node.default, column.type)
-    return with_column(table, replace(column, default_sql=sql))
+    return with_column(table, replace(column, default_sql=sql, identity=None))
 
 
 def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition:

@@ -22,12 +22,15 @@ from cratepy.sql.analyze.publications import replication_statement
 from cratepy.sql.analyze.queries import analyze_query
 from cratepy.sql.analyze.rights import check_rights
 from cratepy.sql.analyze.roles import administer_roles
+from cratepy.sql.analyze.sequences import restarting_truncate
+from cratepy.sql.analyze.session_calls import without_session_calls
 from cratepy.sql.analyze.statements import (
     Analysis,
     AnalyzedDeclare,
     AnalyzedDirect,
     AnalyzedExplain,
     AnalyzedQuery,
+    AnalyzedSessionCalls,
     AnalyzedStatement,
 )
 from cratepy.sql.parse import statement_tree, tree
@@ -84,7 +87,11 @@ def _statement(
     check_rights(context, node)
     match node:
         case tree.Query():
-            return query(context, node), "SELECT"
+            node, calls = without_session_calls(context, node)
+            found = query(context, node)
+            return AnalyzedSessionCalls(query=found, calls=calls) if calls else found, "SELECT"
+        case statement_tree.DeleteNode() if script := restarting_truncate(context, node):
+            return AnalyzedDirect(plan=script, columns=None, tag="TRUNCATE TABLE"), "TRUNCATE TABLE"
         case statement_tree.InsertNode():
             return inserts.insert(context, node), "INSERT 0"
         case statement_tree.UpdateNode():
@@ -137,6 +144,7 @@ def _statement(
             | statement_tree.SwapTablesNode()
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
+            | statement_tree.SequenceNode()
             | statement_tree.CommentNode()
         ):
             return ddl.define(context, node)

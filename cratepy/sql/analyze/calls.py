@@ -16,6 +16,7 @@ from cratepy.model.types import ANY_JSON, BIGINT, BOOLEAN, TIMESTAMPTZ, UNDEFINE
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.json_calls import JSON_CALLS, plain_json_call
 from cratepy.sql.analyze.naming import output_name, printed
+from cratepy.sql.analyze.session_calls import SESSION_CALLS
 from cratepy.sql.analyze.typing import cast_to, resolved, settled
 from cratepy.sql.analyze.walk import is_written_alike
 from cratepy.sql.parse import tree
@@ -58,6 +59,9 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
 
 def _scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
     plain = node.name[-1]
+    if plain in SESSION_CALLS:
+        others = ", as a value of an INSERT and as a DEFAULT" if plain == "nextval" else ""
+        raise UnsupportedFeature(f"{plain} is supported only as a whole item of the outermost select list{others}")
     if plain in _ADVISORY_LOCKS:
         a.context.not_enforced(
             f"{plain} is not enforced: there are no locks; a row with a primary key can serve as one"

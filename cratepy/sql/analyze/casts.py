@@ -93,6 +93,8 @@ def _regclass(a: ExpressionAnalyzer, text: str) -> Expression:
         return Literal(int(text), REGCLASS)
     found = a.context.catalog.find(name_parts(text))
     oid = relation_oid(a.context.catalog.state, found.name) if found is not None else None
+    if oid is None and (sequence := a.context.catalog.sequence(name_parts(text))) is not None:
+        oid = sequence.oid
     if oid is None:
         raise RelationUnknown(f"Relation '{text}' unknown")
     return Literal(oid, REGCLASS)

@@ -22,6 +22,7 @@ from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER, SYSTEM_
 from cratepy.model.roles import Access, Permission
 from cratepy.model.schema import TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
+from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import SystemColumns, system_tables
 from cratepy.model.table_blocks import check_blocks, check_replication
@@ -58,7 +59,14 @@ def _index(state: ClusterState) -> _Index:
             relations[table.definition.name] = table.definition
     for view in state.views.values():
         relations[view.name] = view
-    schemas = frozenset({*SYSTEM_SCHEMAS, DEFAULT_SCHEMA, *state.schemas, *(name.schema for name in relations)})
+    schemas = frozenset(
+        {
+            *SYSTEM_SCHEMAS,
+            DEFAULT_SCHEMA,
+            *state.schemas,
+            *(name.schema for name in (*relations, *(one.name for one in state.sequences.values()))),
+        }
+    )
     index = _Index(relations, schemas)
     _LAST[:] = [(state, index), *_LAST[:1]]
     return index
@@ -121,6 +129,16 @@ class CatalogView:
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
                 return found
         return None
+
+    def sequence(self, parts: tuple[str, ...]) -> SequenceDefinition | None:
+        schema, name = split_name(parts)
+        named = [
+            one for one in self.state.all_sequences() if one.name.name == name and self.access.sees(*one.guarded_as)
+        ]
+        return next(
+            (one for place in ((schema,) if schema else self._path()) for one in named if one.name.schema == place),
+            None,
+        )
 
     def relation(self, parts: tuple[str, ...], *, permission: Permission | None = "DQL") -> Found:
         """The relation of that name, if the user has the permission on it. Raises RelationUnknown, SchemaUnknown, MissingPrivilege."""

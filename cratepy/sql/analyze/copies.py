@@ -18,6 +18,7 @@ from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.partition_clause import partition_values
 from cratepy.sql.analyze.scope import Scope
+from cratepy.sql.analyze.sequences import numbered_defaults
 from cratepy.sql.analyze.settings import constant
 from cratepy.sql.analyze.statements import (
     AnalyzedCopyFrom,
@@ -62,6 +63,7 @@ def copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCo
             defaults=schema_text.defaults(context, table, ()),
             generated=schema_text.generated(context, table),
             checks=schema_text.checks(context, table),
+            numbered=tuple(numbered_defaults(context, table, ()).items()),
         ),
         returns_summary=node.returns_summary,
         partition=_partition(context, table, node),

@@ -49,10 +49,11 @@ def copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopySt
         unknown = [name for name in listed if name not in names and listed != _ALL]
         if unknown:
             raise SQLParseError(f'FORCE column "{unknown[0]}" is not referenced by COPY')
+    overriding = " OVERRIDING SYSTEM VALUE" if any(column.identity for column in table.columns) else ""
     written = ", ".join(map(quoted_name, names))
     parameters = ", ".join(f"${number}" for number in range(1, len(names) + 1))
     return CopyStreamPlan(
-        statement=f"INSERT INTO {quoted_name(table.name.schema)}.{quoted_name(table.name.name)} ({written}) VALUES ({parameters})",
+        statement=f"INSERT INTO {quoted_name(table.name.schema)}.{quoted_name(table.name.name)} ({written}){overriding} VALUES ({parameters})",
         is_from_client=True,
         format=copy_format,
         columns=names,

@@ -40,6 +40,7 @@ from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.partition_clause import partition_uuid
 from cratepy.sql.analyze.queries import analyze_query
+from cratepy.sql.analyze.sequences import create_or_restart, drop_sequences
 from cratepy.sql.analyze.settings import constant, optimize_option
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree
@@ -55,6 +56,7 @@ _Node = (
     | statement_tree.SwapTablesNode
     | statement_tree.RefreshNode
     | statement_tree.OptimizeNode
+    | statement_tree.SequenceNode
     | statement_tree.CommentNode
 )
 
@@ -87,6 +89,8 @@ def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             )
         case statement_tree.CommentNode():
             return _direct(_comment(context, node), "COMMENT")
+        case statement_tree.SequenceNode():
+            return _direct(create_or_restart(context, node), "CREATE" if node.action == "create" else "ALTER")
         case statement_tree.SwapTablesNode():
             return _command(swap_tables(context, node), "ALTER")
         case statement_tree.RefreshNode():
@@ -183,6 +187,8 @@ def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStat
     match node.kind:
         case "table":
             return _drop_table(context, node)
+        case "sequence":
+            return _command(drop_sequences(context, node), "DROP")
         case "view":
             return _drop_view(context, node)
         case _:

@@ -25,6 +25,7 @@ from cratepy.sql.analyze.literal_columns import literal_columns
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.queries import analyze_query, cast_output
 from cratepy.sql.analyze.scope import Scope
+from cratepy.sql.analyze.sequences import Numbered, numbered_insert
 from cratepy.sql.analyze.statements import (
     AnalyzedInsert,
     AnalyzedQuery,
@@ -50,8 +51,9 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
         row = (tree.DefaultWord(),) * len(given)
         node = msgspec.structs.replace(node, columns=given, query=tree.Query(tree.ValuesNode((row,))))
     targets = target_names(table, node.columns)
+    node, numbered = numbered_insert(context, table, targets, node)
     types = [_target_type(table, name) for name in targets]
-    _check_key_given(table, targets)
+    _check_key_given(table, (*targets, *numbered))
     rows = columns_data = None
     query: AnalyzedQuery | None = None
     if node.rows is not None:
@@ -75,7 +77,7 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
             query = _source_query(context, table, targets, types, node.query)
             targets = targets[: len(query.columns)]
     if rows is not None:
-        _check_key_values(table, targets, rows)
+        _check_key_values(table, targets, rows, numbered)
         rows, types = _with_new_types(context, rows, types)
     elif query is not None:
         types = [column.type for column in query.columns]
@@ -94,6 +96,7 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
         generated=schema_text.generated(context, table),
         checks=schema_text.checks(context, table),
         new_columns=added,
+        numbered=tuple(numbered.items()),
     )
     return AnalyzedInsert(plan=plan, query=query, columns=returned_columns(plan.returning))
 
@@ -171,10 +174,10 @@ def _check_key_given(table: TableDefinition, targets: tuple[str, ...]) -> None:
 
 
 def _check_key_values(
-    table: TableDefinition, targets: tuple[str, ...], rows: tuple[tuple[Expression, ...], ...]
+    table: TableDefinition, targets: tuple[str, ...], rows: tuple[tuple[Expression, ...], ...], numbered: Numbered
 ) -> None:
     for name in table.primary_key:
-        if name in targets:
+        if name in targets and name not in numbered:
             place = targets.index(name)
             for row in rows:
                 if isinstance(row[place], Literal) and row[place].value is None:  # type: ignore[union-attr]

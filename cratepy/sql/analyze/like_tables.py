@@ -53,6 +53,7 @@ def _column(column: ColumnDefinition, parts: frozenset[str]) -> ColumnDefinition
     has_indexes = "indexes" in parts
     return replace(
         column,
+        identity=column.identity if parts & {"identity", "defaults"} else None,
         comment=column.comment if "comments" in parts else "",
         default_sql=column.default_sql if "defaults" in parts else None,
         generated_sql=column.generated_sql if "generated" in parts else None,

@@ -75,6 +75,7 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.WithNode()
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
+            | statement_tree.SequenceNode()
             | statement_tree.CommentNode()
         ):
             pass  # where their relations are found, or the schema of a new one

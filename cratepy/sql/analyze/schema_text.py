@@ -23,6 +23,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.scope import Scope, TableSource
+from cratepy.sql.analyze.sequences import is_numbered
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
@@ -162,6 +163,8 @@ def defaults(context: Context, definition: TableDefinition, targets: tuple[str, 
 
 def column_default(context: Context, definition: TableDefinition, column: ColumnDefinition) -> Expression | None:
     """What a column is that is left out; an object whose parts have defaults is there for them."""
+    if is_numbered(column):
+        return None
     if column.default_sql is not None:
         return default_expression(context, column.default_sql, column.type)
     if any(split_path(part.path)[0] == column.name for part in definition.part_defaults):

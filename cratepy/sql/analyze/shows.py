@@ -168,6 +168,10 @@ def _column_text(
         text += f" DEFAULT {column.default_sql}"
     if column.generated_sql is not None:
         text += f" GENERATED ALWAYS AS {column.generated_sql}"
+    if column.identity is not None:
+        when, of = "ALWAYS" if column.identity.kind == "always" else "BY DEFAULT", column.identity.options
+        text += f" GENERATED {when} AS IDENTITY"
+        text += f" (START WITH {of.start} INCREMENT BY {of.increment} MINVALUE {of.minimum} MAXVALUE {of.maximum})"
     if not column.is_nullable:
         text += " NOT NULL"
     if column.index == "off":

@@ -95,6 +95,13 @@ class AnalyzedChain(msgspec.Struct, frozen=True, kw_only=True):
     merge: int | None = None
 
 
+class AnalyzedSessionCalls(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of SessionCallsPlan."""
+
+    query: AnalyzedQuery
+    calls: tuple[tuple[int, str], ...]
+
+
 class AnalyzedCopyFrom(msgspec.Struct, frozen=True, kw_only=True):
     plan: CopyFromPlan
     columns: tuple[OutputColumn, ...] | None
@@ -140,6 +147,7 @@ AnalyzedStatement = (
     | AnalyzedUpdate
     | AnalyzedDelete
     | AnalyzedChain
+    | AnalyzedSessionCalls
     | AnalyzedCopyFrom
     | AnalyzedCopyTo
     | AnalyzedExplain

@@ -44,6 +44,7 @@ from cratepy.sql.analyze.partition_clause import check_partition_column
 from cratepy.sql.analyze.queries import analyze_query, as_types
 from cratepy.sql.analyze.schema_text import first_name_offset, stored_text, table_scope
 from cratepy.sql.analyze.scope import Scope
+from cratepy.sql.analyze.sequences import drawn_from, identity_of
 from cratepy.sql.analyze.settings import constant, table_settings
 from cratepy.sql.analyze.statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.analyze.storable import check_storable
@@ -156,7 +157,8 @@ def column_definition(
         oid=oid,
         name=written.name,
         type=kind,
-        is_nullable=written.is_nullable is not False,
+        is_nullable=written.is_nullable is not False and written.identity is None,
+        identity=identity_of(written, kind),
         default_sql=default_sql,
         index=index,
         analyzer=analyzer,
@@ -177,6 +179,8 @@ def default_text(context: Context, name: str, default: tuple[tree.Node, str], ki
     node, text = default
     if kind.kind == "object":
         raise SQLParseError(f"Default values are not allowed for object columns: {name}")
+    if (kind.is_numeric or kind.kind == "text") and "[" not in name and (sequence := drawn_from(context, node)):
+        return sequence.default_sql
     a = ExpressionAnalyzer(context, Scope(), place="DEFAULT")
     try:
         expression = a.analyze(node)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from cratepy.errors import (
     ColumnUnknown,
     ColumnValidation,
+    GeneratedAlways,
     InvalidColumnName,
     SQLParseError,
     UnsupportedFeature,
@@ -98,6 +99,10 @@ def assignment(
     name, kind, column = _assigned(context, table, target)
     if column is not None:
         _check_updatable(table, column.name, name)
+        if column.identity is not None and column.identity.kind == "always":
+            raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and cannot be updated')
+        if column.identity is not None and isinstance(node, tree.DefaultWord):
+            raise UnsupportedFeature(f'Column "{name}" takes a number of its sequence only when a row is inserted')
     if isinstance(node, tree.DefaultWord):
         value: Expression = Literal(None, kind)
         if column is not None and column.default_sql is not None and name == column.name:

@@ -104,6 +104,8 @@ def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
 
 
 def _part_type(column: ColumnDef) -> DataType:
+    if column.identity is not None:
+        raise UnsupportedFeature(f"Part {column.name} of an object cannot have a sequence")
     if column.type is None:
         raise SQLParseError(
             f"Column [{column.name}]: data type needs to be provided or column should be defined as a generated expression"

@@ -28,6 +28,7 @@ def parse_insert(cursor: Cursor) -> statement_tree.InsertNode:
         cursor.advance()
         columns = tuple(_target(cursor))
         cursor.expect(")")
+    overrides = cursor.take_words("overriding", "system", "value")
     query = None
     if columns or not cursor.take_words("default", "values"):
         if not starts_query(cursor):
@@ -35,7 +36,13 @@ def parse_insert(cursor: Cursor) -> statement_tree.InsertNode:
         query = parse_query(cursor)
     conflict, returning = parse_insert_tail(cursor)
     return statement_tree.InsertNode(
-        name=name, alias=alias, columns=columns, query=query, conflict=conflict, returning=returning
+        name=name,
+        alias=alias,
+        columns=columns,
+        overrides_identity=overrides,
+        query=query,
+        conflict=conflict,
+        returning=returning,
     )
 
 
@@ -122,12 +129,15 @@ def parse_truncate(cursor: Cursor) -> Statement:
     tables = parse_tables(cursor)
     if any(table.partition for table in tables):
         raise UnsupportedFeature("TRUNCATE empties whole tables; DELETE with the partition's values drops a partition")
-    for ending in (("continue", "identity"), ("restart", "identity"), ("cascade",), ("restrict",)):
+    restart = " RESTART IDENTITY" if cursor.take_words("restart", "identity") else ""
+    for ending in (("continue", "identity"), ("cascade",), ("restrict",)):
         cursor.take_words(*ending)
     if len(tables) > 1:
-        texts = tuple(f"TRUNCATE {quoted_name(*table.name)}" for table in tables)
+        texts = tuple(f"TRUNCATE {quoted_name(*table.name)}{restart}" for table in tables)
         return statement_tree.ScriptNode("TRUNCATE TABLE", texts)
-    return statement_tree.DeleteNode(name=tables[0].name, alias=None, where=None, is_truncate=True)
+    return statement_tree.DeleteNode(
+        name=tables[0].name, alias=None, where=None, is_truncate=True, restarts_identity=bool(restart)
+    )
 
 
 def _dml_alias(cursor: Cursor, following: str) -> str | None:

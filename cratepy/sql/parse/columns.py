@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from cratepy.errors import UnsupportedFeature
 from cratepy.model.search import part_path
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.expressions import parse_expression, parse_list, parse_value
 from cratepy.sql.parse.queries import parse_qualified_name
+from cratepy.sql.parse.sequences import SERIAL_TYPES, parse_sequence_clauses
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import Node
@@ -37,7 +39,7 @@ _COLUMN_WORDS = frozenset(
 
 
 #: What LIKE can include.
-_LIKE_PARTS = ("comments", "constraints", "defaults", "generated", "indexes", "storage")
+_LIKE_PARTS = ("comments", "constraints", "defaults", "generated", "identity", "indexes", "storage")
 
 
 def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> ColumnDef:
@@ -47,6 +49,8 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
     if cursor.key not in _COLUMN_WORDS and cursor.key not in (",", ")", ""):
         written = parse_type(cursor)
     parts: dict[str, Any] = {}
+    if written is not None and written.name in SERIAL_TYPES and not written.depth:
+        written, parts["identity"] = tree.TypeName(SERIAL_TYPES[written.name]), "serial"
     checks: list[tuple[str | None, Node, str]] = []
     while True:
         constraint_name = cursor.name() if cursor.take("constraint") else None
@@ -58,6 +62,8 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
                     note_unique(cursor, f"({name})")
                 else:
                     uniques.append([name])
+            if path and "identity" in parts:
+                raise UnsupportedFeature(f"A part of object {name} cannot have a sequence")
             return ColumnDef(name=name, type=written, checks=tuple(checks), path=tuple(path), **parts)
 
 
@@ -97,6 +103,11 @@ def _constraint(
         parts["storage"] = parse_settings(cursor)
     elif cursor.take("default"):
         parts["default"] = parse_with_text(cursor)
+    elif (identity := _identity(cursor)) is not None:
+        parts["identity"] = identity
+        if cursor.take("("):
+            parts["sequence"] = parse_sequence_clauses(cursor)
+            cursor.expect(")")
     elif cursor.take_words("generated", "always", "as") or cursor.take("as"):
         parts["generated"] = parse_with_text(cursor)
         cursor.take("stored")
@@ -110,6 +121,14 @@ def _constraint(
     else:
         return take_reference(cursor)
     return True
+
+
+def _identity(cursor: Cursor) -> str | None:
+    if cursor.take_words("generated", "by", "default", "as", "identity"):
+        return "by default"
+    # ``AS identity + 1`` names a column.
+    is_alone = cursor.peek(4) in _COLUMN_WORDS or cursor.peek(4) in ("(", ",", ")", "")
+    return "always" if is_alone and cursor.take_words("generated", "always", "as", "identity") else None
 
 
 def parse_with_text(cursor: Cursor) -> tuple[Node, str]:

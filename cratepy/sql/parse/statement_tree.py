@@ -12,6 +12,14 @@ import msgspec
 from cratepy.sql.parse.tree import Node, Query, SelectItem, TableNode, TypeName, WithItem
 
 
+class SequenceClauses(msgspec.Struct, frozen=True, kw_only=True):
+    type: TypeName | None = None
+    start: int | None = None
+    increment: int = 1
+    minvalue: int | None = None
+    maxvalue: int | None = None
+
+
 class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
     """A column of CREATE TABLE or of an object type. Expressions keep their text beside the tree."""
 
@@ -28,6 +36,9 @@ class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
     index_options: tuple[tuple[str, Node], ...] = ()
     storage: tuple[tuple[str, Node], ...] = ()
     path: tuple[str, ...] = ()
+    #: ``serial``, ``by default`` or ``always``.
+    identity: str | None = None
+    sequence: SequenceClauses = SequenceClauses()
 
 
 class IndexDef(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,7 +74,7 @@ class CreateViewNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``kind``: table, view, schema."""
+    """``kind``: table, view, schema, sequence."""
 
     kind: str
     names: tuple[tuple[str, ...], ...]
@@ -154,6 +165,8 @@ class InsertNode(msgspec.Struct, frozen=True, kw_only=True):
     query: Query | None = None
     rows: LiteralRows | None = None
     conflict: OnConflict | None = None
+    #: OVERRIDING SYSTEM VALUE.
+    overrides_identity: bool = False
     alias: str | None = None
     returning: tuple[SelectItem, ...] = ()
 
@@ -175,6 +188,7 @@ class DeleteNode(msgspec.Struct, frozen=True, kw_only=True):
     tables: tuple[TableNode, ...] = ()
     #: TRUNCATE: the rows written since the last refresh, too.
     is_truncate: bool = False
+    restarts_identity: bool = False
 
 
 class CopyFromNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -492,6 +506,15 @@ class ExecuteNode(msgspec.Struct, frozen=True, kw_only=True):
     arguments: tuple[Node, ...]
 
 
+class SequenceNode(msgspec.Struct, frozen=True, kw_only=True):
+    """``action``: create, or restart at ``clauses.start``. ``is_optional`` is IF [NOT] EXISTS."""
+
+    action: str
+    name: tuple[str, ...]
+    clauses: SequenceClauses
+    is_optional: bool = False
+
+
 ReplicationStatement = (
     PublicationNode | CreateSubscriptionNode | AlterSubscriptionNode | DropReplicationNode | ReadPublicationNode
 )
@@ -543,6 +566,7 @@ Statement = (
     | CommentNode
     | PrepareNode
     | ExecuteNode
+    | SequenceNode
     | ReplicationStatement
 )
 

@@ -25,6 +25,7 @@ from cratepy.sql.parse.publications import (
 )
 from cratepy.sql.parse.queries import parse_qualified_name, parse_query
 from cratepy.sql.parse.roles import parse_alter_role, parse_create_role, parse_drop_role, parse_privileges
+from cratepy.sql.parse.sequences import parse_alter_sequence, parse_create_sequence
 from cratepy.sql.parse.session_statements import (
     parse_alter_cluster,
     parse_close,
@@ -97,6 +98,8 @@ def _create(cursor: Cursor) -> Statement:
     if not or_replace and cursor.take("schema"):
         if_not_exists = cursor.take_words("if", "not", "exists")
         return statement_tree.CreateSchemaNode(name=parse_qualified_name(cursor), if_not_exists=if_not_exists)
+    if not or_replace and cursor.take("sequence"):
+        return parse_create_sequence(cursor)
     if not or_replace and cursor.take("analyzer"):
         return parse_create_analyzer(cursor)
     if not or_replace and cursor.take("repository"):
@@ -204,7 +207,7 @@ def _drop(cursor: Cursor) -> Statement:
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":
         cursor.advance()
         return parse_drop_role(cursor)
-    if cursor.key not in ("table", "view", "schema"):
+    if cursor.key not in ("table", "view", "schema", "sequence"):
         cursor.rewind(start)
         missing = parse_missing(cursor)
         return missing if missing is not None else _refused(cursor, start)
@@ -225,6 +228,8 @@ def _drop(cursor: Cursor) -> Statement:
 def _alter(cursor: Cursor) -> Statement:
     start = cursor.index
     cursor.advance()
+    if cursor.take("sequence"):
+        return parse_alter_sequence(cursor)
     if cursor.take("cluster"):
         return parse_alter_cluster(cursor)
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":

@@ -28,6 +28,7 @@ from cratepy.model.plan import (
     Phase,
     Plan,
     QueryPlan,
+    SessionCallsPlan,
     UpdatePlan,
 )
 from cratepy.model.relations import OutputColumn, Project, Relation, Scan, output_columns
@@ -35,6 +36,7 @@ from cratepy.model.schema import SettingValue
 from cratepy.model.state import ClusterState
 from cratepy.model.types import TEXT
 from cratepy.records import dataclass
+from cratepy.sql.analyze.session_calls import SESSION_CALLS
 from cratepy.sql.analyze.statements import (
     SEQ_NO_USAGE,
     AnalyzedChain,
@@ -47,6 +49,7 @@ from cratepy.sql.analyze.statements import (
     AnalyzedExplain,
     AnalyzedInsert,
     AnalyzedQuery,
+    AnalyzedSessionCalls,
     AnalyzedStatement,
     AnalyzedUpdate,
 )
@@ -115,6 +118,13 @@ def _planned(statement: AnalyzedStatement, around: Surroundings) -> Planned:
             return Planned(_delete(statement, around), statement.columns)
         case AnalyzedChain():
             return _chain(statement, around)
+        case AnalyzedSessionCalls(calls=calls):
+            query = plan_readable(statement.query, around)
+            types = {place: SESSION_CALLS[name][2] for place, name in calls}
+            columns = tuple(
+                OutputColumn(c.id, c.name, types.get(place, c.type)) for place, c in enumerate(query.columns)
+            )
+            return Planned(SessionCallsPlan(query=query.plan, calls=calls), columns)
         case AnalyzedCopyFrom():
             return Planned(statement.plan, statement.columns)
         case AnalyzedCopyTo():

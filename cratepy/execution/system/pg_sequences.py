@@ -1,0 +1,68 @@
+"""Rows of pg_sequence and pg_sequences, and of pg_depend, which ties a sequence to its column."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from cratepy.execution.system.information_schema import user_tables
+from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.names import SUPERUSER
+from cratepy.model.oids import PG_CATALOG_OIDS
+from cratepy.model.sequences import own_sequence
+from cratepy.model.types import type_oid
+
+
+def _pg_sequence(view: SystemView) -> Iterator[Row]:
+    for sequence in view.state.all_sequences():
+        of = sequence.options
+        yield {
+            "seqrelid": sequence.oid,
+            "seqtypid": type_oid(of.type),
+            "seqstart": of.start,
+            "seqincrement": of.increment,
+            "seqmax": of.maximum,
+            "seqmin": of.minimum,
+            "seqcache": 1,
+            "seqcycle": False,
+        }
+
+
+def _pg_sequences(view: SystemView) -> Iterator[Row]:
+    for sequence in view.state.all_sequences():
+        of, counter = sequence.options, view.state.counters.get(sequence.key)
+        yield {
+            "schemaname": sequence.name.schema,
+            "sequencename": sequence.name.name,
+            "sequenceowner": SUPERUSER,
+            "data_type": type_oid(of.type),
+            "start_value": of.start,
+            "min_value": of.minimum,
+            "max_value": of.maximum,
+            "increment_by": of.increment,
+            "cycle": False,
+            "cache_size": 1,
+            "last_value": counter.last if counter and counter.is_taken else None,
+        }
+
+
+def _pg_depend(view: SystemView) -> Iterator[Row]:
+    of_relations = dict.fromkeys(("classid", "refclassid"), PG_CATALOG_OIDS["pg_class"])
+    for table in user_tables(view.state):
+        for number, column in enumerate(table.columns, 1):
+            if column.identity is not None:
+                yield {
+                    **of_relations,
+                    "objid": own_sequence(table, column).oid,
+                    "objsubid": 0,
+                    "refobjid": table.oid,
+                    "refobjsubid": number,
+                    "deptype": "a" if column.identity.kind == "serial" else "i",
+                }
+
+
+PROVIDERS: Final[Mapping[str, Provider]] = {
+    "pg_sequence": _pg_sequence,
+    "pg_sequences": _pg_sequences,
+    "pg_depend": _pg_depend,
+}

@@ -1,0 +1,64 @@
+"""Calls the functions that no executor can, because they wait for the master or act on other sessions: see :class:`SessionCallsPlan`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+import trio
+
+from cratepy.errors import MissingPrivilege, ReadOnlyTransaction
+from cratepy.execution.chains import all_rows
+from cratepy.execution.results import Result
+from cratepy.functions.catalog import sequence_of
+from cratepy.model.names import SUPERUSER
+from cratepy.model.plan import CompiledStatement, SessionCallsPlan, StatementContext
+from cratepy.model.roles import Access
+
+if TYPE_CHECKING:
+    from cratepy.server.session import Session
+
+
+async def run_session_calls(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, SessionCallsPlan)
+    context = session.context(compiled, parameters)
+    query = msgspec.structs.replace(compiled, plan=plan.query, columns=plan.query.columns)
+    rows = []
+    for given in await all_rows(await session.execute(query, parameters)):
+        row = list(given)
+        for place, name in plan.calls:
+            arguments = msgspec.json.decode(row[place])
+            row[place] = None if None in arguments else await _call(session, context, name, arguments)
+        rows.append(tuple(row))
+        await trio.lowlevel.checkpoint()
+    return Result(columns=compiled.columns, rows=rows)
+
+
+async def _call(session: Session, context: StatementContext, name: str, arguments: list[Any]) -> Any:
+    if name not in ("nextval", "setval"):
+        return _signal(session, arguments[0], terminates=name == "pg_terminate_backend")
+    if session.settings.is_read_only:
+        raise ReadOnlyTransaction(f"cannot execute {name}() in a read-only transaction")
+    sequence, sequences = sequence_of(context, arguments[0]), session.services.sequences
+    assert sequences is not None
+    Access(session.services.cluster.state.roles, session.user).require("DML", *sequence.guarded_as)
+    if name == "nextval":
+        return (await sequences.draw(sequence, 1, session.drawn))[0]
+    await sequences.set(sequence, arguments[1], session.drawn, is_taken=all(arguments[2:]))
+    return arguments[1]
+
+
+def _signal(session: Session, pid: int, *, terminates: bool) -> bool:
+    """Whether this node has a session with that pid."""
+    other = next((one for one in session.services.sessions if one.backend_pid == pid > 0), None)
+    if other is None:
+        return False
+    if session.user not in (SUPERUSER, other.login_user):
+        raise MissingPrivilege(f"Only '{SUPERUSER}' may stop the sessions of other users")
+    if terminates:
+        other.terminate()
+    else:
+        other.cancel()
+    return True

@@ -1,0 +1,171 @@
+"""Sequences: their DDL, and which columns of an INSERT take numbers from them."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from msgspec.structs import replace
+
+from cratepy.errors import (
+    BadRequest,
+    DependentObjects,
+    GeneratedAlways,
+    RelationUnknown,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.functions.catalog import name_parts
+from cratepy.functions.values import INTEGER_RANGES
+from cratepy.model.commands import CreateSequence, DropSequences, SetCounter
+from cratepy.model.names import check_relation_name, quoted_name
+from cratepy.model.plan import CommandPlan, NoOperationPlan, Plan, ScriptPlan
+from cratepy.model.roles import Permission
+from cratepy.model.schema import ColumnDefinition, Identity, SequenceOptions, TableDefinition
+from cratepy.model.sequences import SequenceDefinition, own_sequence, own_sequences
+from cratepy.model.temporary import is_temporary
+from cratepy.model.types import BIGINT, DataType
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.typing import data_type
+from cratepy.sql.parse import statement_tree, tree
+
+Numbered = dict[str, SequenceDefinition]
+
+
+def _options(written: statement_tree.SequenceClauses, kind: DataType) -> SequenceOptions:
+    if not kind.is_integer:
+        raise BadRequest(f"A sequence gives whole numbers, not {kind.name}")
+    (low, high), step = INTEGER_RANGES[kind.kind], written.increment
+    minimum = (1 if step > 0 else low) if written.minvalue is None else written.minvalue
+    maximum = (high if step > 0 else -1) if written.maxvalue is None else written.maxvalue
+    start = (minimum if step > 0 else maximum) if written.start is None else written.start
+    if not 0 < abs(step) <= high:
+        raise BadRequest(f"INCREMENT must not be zero, and must fit {kind.name}")
+    if not low <= minimum <= start <= maximum <= high:
+        raise BadRequest(
+            f"MINVALUE ({minimum}), START ({start}) and MAXVALUE ({maximum}) must be in this order, and fit {kind.name}"
+        )
+    return SequenceOptions(type=kind, start=start, increment=step, minimum=minimum, maximum=maximum)
+
+
+def identity_of(written: statement_tree.ColumnDef, kind: DataType) -> Identity | None:
+    if written.identity is None:
+        return None
+    if written.default is not None or written.generated is not None:
+        raise SQLParseError(f'Column "{written.name}" has a sequence, so it cannot have a default or be generated')
+    return Identity(written.identity, _options(written.sequence, kind))
+
+
+def _sequence(context: Context, name: tuple[str, ...], permission: Permission) -> SequenceDefinition:
+    found = context.catalog.sequence(name)
+    if found is None:
+        raise RelationUnknown(f"Sequence '{'.'.join(name)}' unknown")
+    context.catalog.access.require(permission, *found.guarded_as)
+    return found
+
+
+def create_or_restart(context: Context, node: statement_tree.SequenceNode) -> Plan:
+    clauses = node.clauses
+    if node.action == "create":
+        name = context.catalog.new_relation(node.name)
+        check_relation_name(name)
+        if is_temporary(name.schema):
+            raise UnsupportedFeature("A sequence cannot be temporary")
+        options = _options(clauses, BIGINT if clauses.type is None else data_type(clauses.type))
+        return CommandPlan(command=CreateSequence(name=name, options=options, if_not_exists=node.is_optional))
+    if node.is_optional and context.catalog.sequence(node.name) is None:
+        return NoOperationPlan()
+    sequence = _sequence(context, node.name, "DDL")
+    options = sequence.options
+    start = options.start if clauses.start is None else clauses.start
+    if not options.minimum <= start <= options.maximum:
+        raise BadRequest(f"RESTART value ({start}) must be between {options.minimum} and {options.maximum}")
+    return CommandPlan(command=SetCounter(key=sequence.key, last=start, is_taken=False))
+
+
+def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSequences:
+    found = [
+        _sequence(context, name, "DDL") for name in node.names if not node.if_exists or context.catalog.sequence(name)
+    ]
+    for sequence in found:
+        if sequence.owner is not None:
+            raise DependentObjects(
+                f"Sequence {sequence.name} goes with column {sequence.column} of {sequence.table} only"
+            )
+    return DropSequences(keys=tuple(sequence.key for sequence in found), cascade=node.cascade)
+
+
+def restarting_truncate(context: Context, node: statement_tree.DeleteNode) -> ScriptPlan | None:
+    """TRUNCATE … RESTART IDENTITY of a table with sequences; None for any other DELETE."""
+    owned = own_sequences([context.catalog.table(node.name, "DELETE")] if node.restarts_identity else [])
+    restarts = [f"ALTER SEQUENCE {quoted_name(one.name.schema, one.name.name)} RESTART" for one in owned]
+    return ScriptPlan(texts=(f"TRUNCATE {quoted_name(*node.name)}", *restarts)) if restarts else None
+
+
+# --- INSERT ----------------------------------------------------------------------------------------------------------
+
+
+def drawn_from(context: Context, node: tree.Node) -> SequenceDefinition | None:
+    """The sequence, if the node is ``nextval('name')``."""
+    match node:
+        case tree.Function((*_, "nextval"), (tree.StringWord(name) | tree.CastNode(tree.StringWord(name)),)):
+            return _sequence(context, name_parts(name), "DML")
+    return None
+
+
+def is_numbered(column: ColumnDefinition) -> bool:
+    return column.identity is not None or (column.default_sql or "").startswith("nextval(")
+
+
+def _default_sequence(context: Context, table: TableDefinition, column: ColumnDefinition) -> SequenceDefinition:
+    if column.identity is not None:
+        return own_sequence(table, column)
+    for sequence in context.catalog.state.all_sequences():
+        if sequence.default_sql == column.default_sql:
+            return sequence
+    raise RelationUnknown(f"The sequence in the default of {column.name} is unknown: {column.default_sql}")
+
+
+def numbered_defaults(context: Context, table: TableDefinition, targets: Container[str]) -> Numbered:
+    """The columns that take a number because they are left out."""
+    return {
+        c.name: _default_sequence(context, table, c) for c in table.columns if is_numbered(c) and c.name not in targets
+    }
+
+
+def numbered_insert(
+    context: Context, table: TableDefinition, targets: tuple[str, ...], node: statement_tree.InsertNode
+) -> tuple[statement_tree.InsertNode, Numbered]:
+    """The INSERT with NULL where a number is to be drawn, and the sequences of those columns."""
+    numbered = numbered_defaults(context, table, targets)
+    columns = {column.name: column for column in table.columns if is_numbered(column)}
+    given: set[str] = set()
+
+    def value(place: int, written: tree.Node) -> tree.Node:
+        name = targets[place] if place < len(targets) else ""
+        if isinstance(written, tree.DefaultWord) and name in columns:
+            sequence: SequenceDefinition | None = _default_sequence(context, table, columns[name])
+        else:
+            given.add(name)
+            sequence = drawn_from(context, written)
+        if sequence is None or table.column(name) is None:
+            return written
+        if numbered.setdefault(name, sequence) != sequence:
+            raise UnsupportedFeature(f"Column {name} cannot take numbers of two sequences in one statement")
+        return tree.NullWord()
+
+    match node.query:
+        case tree.Query(tree.ValuesNode(rows)) as query:
+            rows = tuple(tuple(value(*pair) for pair in enumerate(row)) for row in rows)
+            node = replace(node, query=replace(query, body=tree.ValuesNode(rows)))
+        case tree.Query(tree.Select(items, is_distinct=False) as select) as query:
+            # Behind a star an item's place does not tell its column.
+            end = next((i for i, item in enumerate(items) if isinstance(item.expression, tree.Star)), len(items))
+            given.update(targets[end:])
+            known = (replace(item, expression=value(i, item.expression)) for i, item in enumerate(items[:end]))
+            node = replace(node, query=replace(query, body=replace(select, items=(*known, *items[end:]))))
+        case _:
+            given.update(targets)
+    for name, column in columns.items():
+        if name in given and column.identity and column.identity.kind == "always" and not node.overrides_identity:
+            raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS; a value for it needs OVERRIDING SYSTEM VALUE')
+    return node, numbered

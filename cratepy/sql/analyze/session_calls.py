@@ -1,0 +1,44 @@
+"""Finds the functions in a select list that the session has to call: see :class:`~cratepy.model.plan.SessionCallsPlan`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.errors import FunctionUnknown
+from cratepy.model.types import BIGINT, BOOLEAN, DataType
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.naming import printed
+from cratepy.sql.parse import tree
+
+#: Name → types of the parameters, how many of them are needed, type of the result.
+SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
+    "nextval": (("regclass",), 1, BIGINT),
+    "setval": (("regclass", "bigint", "boolean"), 2, BIGINT),
+    "pg_cancel_backend": (("integer",), 1, BOOLEAN),
+    "pg_terminate_backend": (("integer", "bigint"), 1, BOOLEAN),
+}
+
+
+def without_session_calls(context: Context, query: tree.Query) -> tuple[tree.Query, tuple[tuple[int, str], ...]]:
+    """The query with the arguments of such calls in their places, and those places."""
+    select = query.body
+    if not isinstance(select, tree.Select) or select.is_distinct:
+        return query, ()
+    items, calls = list(select.items), []
+    for place, item in enumerate(items):
+        match item.expression:
+            case tree.Star():
+                break
+            case tree.Function((*_, name), arguments, over=None) if name in SESSION_CALLS:
+                types, needed, _ = SESSION_CALLS[name]
+                if not needed <= len(arguments) <= len(types):
+                    raise FunctionUnknown(
+                        f"Invalid arguments in: {printed(item.expression)}. Valid types: ({', '.join(types)})"
+                    )
+                cast = tuple(map(tree.CastNode, arguments, map(tree.TypeName, types)))
+                items[place] = tree.SelectItem(tree.Function(("json_build_array",), cast), item.alias or name)
+                calls.append((place, name))
+                context.reads_catalog = True
+    return replace(query, body=replace(select, items=tuple(items))), tuple(calls)
