@@ -8,7 +8,7 @@ STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
 
 .DEFAULT_GOAL := help
-.PHONY: drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -72,6 +72,15 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
+
+clients: $(COMPILED) .drivers/clients/.installed  ## ORMs, data frames, dbt and Node's drivers against three nodes (needs npm)
+	@$(BIN)/python -m pytest tests/clients $(ARGS)
+
+.drivers/clients/.installed: tests/clients/requirements.txt
+	@$(PYTHON) -m venv $(@D)
+	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check -r $<
+	@npm install --silent --no-package-lock --prefix $(@D) pg@8 postgres@3 knex@3 sequelize@6 typeorm@0.3 drizzle-orm@0.45
+	@touch $@
 
 lint: $(STAMP)  ## ruff: rules and format
 	@$(BIN)/ruff check .

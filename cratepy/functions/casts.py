@@ -34,7 +34,7 @@ from cratepy.functions.values import (
     float32,
     numeric_text,
 )
-from cratepy.model.canonical_texts import PARSERS, jsonb_text, parse_bytea, parse_time_of_day, time_text
+from cratepy.model.canonical_texts import jsonb_text, parse_bytea, parse_jsonb, parse_time_of_day, time_text
 from cratepy.model.oids import procedure_oid
 from cratepy.model.pg_types import is_procedure, procedure_text
 from cratepy.model.texts import interval_text, timetz_text
@@ -94,7 +94,7 @@ def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: boo
         text = text.rstrip(" ") if source.kind == "character" else text
         return fitted_text(text, target, is_implicit=is_implicit)
     if kind in JSON_TEXT_KINDS:
-        return _to_json(value, source, target, is_implicit=is_implicit)
+        return _to_json(value, source, target)
     if source.kind == "jsonb" and kind not in _OBJECTS:
         return _of_jsonb(value, target)
     if kind in _OBJECTS:
@@ -417,10 +417,10 @@ def _decoded(text: str) -> Any:
         raise Unparsable(text) from error
 
 
-def _to_json(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> str:
-    """An explicit cast to ``json`` takes any text, as in CrateDB."""
+def _to_json(value: Any, source: DataType, target: DataType) -> str:
+    """A cast to ``json`` takes any text, as in CrateDB; it is checked when it is stored."""
     text = value if isinstance(value, str) and source.kind != "object" else json_text(value)
-    return PARSERS[target.kind](text) if is_implicit or target.kind == "jsonb" else text
+    return parse_jsonb(text) if target.kind == "jsonb" else text
 
 
 def _of_jsonb(text: str, target: DataType) -> Any:

@@ -104,6 +104,14 @@ def _contains(whole: Any, part: Any) -> bool:
     )
 
 
+def order_of(document: Any) -> tuple[Any, ...]:
+    """What sorts as ``jsonb`` does: by type, then by length, then by the parts."""
+    rank = ("null", "string", "number", "boolean", "array", "object").index(type_of(document))
+    if isinstance(document, dict):
+        return rank, len(document), [(key, order_of(value)) for key, value in document.items()]
+    return (rank, len(document), list(map(order_of, document))) if isinstance(document, list) else (rank, document)
+
+
 def has_key(document: Any, key: str) -> bool:
     return key in document if isinstance(document, dict | list) else bool(document == key)
 

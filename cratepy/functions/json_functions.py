@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -42,6 +43,12 @@ def _scalars_of(kind: str) -> Iterator[Declaration]:
     )
 
 
+def _ordering(symbol: str, compare: Callable[[Any, Any], bool]) -> Declaration:
+    return _scalar(
+        f"_jsonb_op_{symbol}", "jsonb,jsonb -> boolean", lambda *sides: compare(*map(documents.order_of, sides))
+    )
+
+
 def _has_keys(document: Any, keys: list[str | None]) -> Iterator[bool]:
     return (documents.has_key(document, key) for key in keys if key is not None)
 
@@ -49,6 +56,7 @@ def _has_keys(document: Any, keys: list[str | None]) -> Iterator[bool]:
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *_scalars_of("json"),
     *_scalars_of("jsonb"),
+    *map(_ordering, ("<", "<=", ">", ">="), (operator.lt, operator.le, operator.gt, operator.ge)),
     _scalar("op_->", "J,text -> J; J,integer -> J", documents.child),
     _scalar("op_->>", "J,text -> text; J,integer -> text", documents.child),
     _scalar("op_#>", "J,text[] -> J", documents.descendant),

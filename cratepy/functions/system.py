@@ -16,7 +16,7 @@ from cratepy.clock import SystemClock
 from cratepy.errors import SettingUnknown, SQLParseError
 from cratepy.functions.catalog_names import format_type, type_name, type_oid_of_name
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA
+from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
 from cratepy.model.oids import schema_oid
 from cratepy.model.session_settings import DEFINITIONS, SILENT_SETTINGS
 from cratepy.model.temporary import is_temporary
@@ -26,10 +26,22 @@ from cratepy.model.types import DataType
 _ENCODINGS: Final = {0: "SQL_ASCII", 6: "UTF8"}
 _ENCODING_NUMBERS: Final = {"SQL_ASCII": 0, "UTF8": 6}
 _SIZES: Final = ("bytes", "kB", "MB", "GB", "TB", "PB")
+#: By the kind of object, as ``acldefault`` names it.
+_OWNER_RIGHTS: Final = {"r": "arwdDxt", "s": "rwU", "n": "UC", "d": "CTc", "f": "X", "t": "C"}
 _SIZE_STEP: Final = 10 * 1024
 _CLOCK: Final = SystemClock()
 #: Drivers look for "PostgreSQL <number>" to know the catalog.
 _VERSION: Final = f"CratePy {__version__} (CrateDB {CRATEDB_VERSION}, PostgreSQL {POSTGRES_VERSION} compatible)"
+
+
+def _version(context: Any) -> str:
+    """Some of PostgreSQL's clients read only the beginning."""
+    return f"PostgreSQL {POSTGRES_VERSION} on {_VERSION}" if context.backend_pid > 0 else _VERSION
+
+
+def _default_rights(kind: str, _owner: int) -> list[str]:
+    """The superuser owns everything."""
+    return [f"{SUPERUSER}={_OWNER_RIGHTS.get(kind, 'U')}/{SUPERUSER}"]
 
 
 def _current_schemas(context: Any, with_implicit: bool) -> list[str]:
@@ -118,7 +130,7 @@ def _null(*_arguments: Any) -> None:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    _plain("version", "-> text", lambda: _VERSION),
+    _info("version", "-> text", _version),
     _info("current_user", "-> text", lambda context: context.user, aliases=("session_user", "user", "current_role")),
     _info("current_schema", "-> text", _current_schema),
     _info("current_schemas", "boolean -> text[]", _current_schemas),
@@ -130,6 +142,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _info("pg_postmaster_start_time", "-> timestamptz", lambda context: context.now_ms),
     _info("pg_is_in_recovery", "-> boolean", lambda _context: False),
     _info("txid_current", "-> bigint", lambda context: context.now_ms),
+    _plain("acldefault", "text,integer -> text[]", _default_rights),
+    _plain("pg_current_wal_lsn", "-> text", _null, doc="each shard has a log of its own"),
     _plain("getdatabaseencoding", "-> text", lambda: "UTF8"),
     _plain("pg_client_encoding", "-> text", lambda: "UTF8"),
     _plain("pg_encoding_to_char", "integer -> text", lambda number: _ENCODINGS.get(number)),
@@ -162,7 +176,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _plain("pg_get_statisticsobjdef", "integer -> text", _null),
     _plain("pg_advisory_unlock_all", "-> text", _null, doc="there are no advisory locks"),
     _plain("pg_tablespace_size", "integer -> bigint; text -> bigint", lambda _name: 0),
-    _plain("pg_database_size", "integer -> bigint; text -> bigint", lambda _name: 0),
     _plain("pg_indexes_size", "integer -> bigint", lambda _oid: 0),
     _info(
         "pg_my_temp_schema",
@@ -173,9 +186,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         "pg_char_to_encoding", "text -> integer", lambda name: _ENCODING_NUMBERS.get(name.upper().replace("-", ""), -1)
     ),
     _plain("pg_relation_is_publishable", "integer -> boolean", lambda _oid: False),
-    _plain("pg_relation_size", "integer -> bigint; integer,text -> bigint", lambda *_arguments: 0),
-    _plain("pg_table_size", "integer -> bigint", lambda _oid: 0),
-    _plain("pg_total_relation_size", "integer -> bigint", lambda _oid: 0),
     _plain("pg_size_pretty", "bigint -> text", _pretty_size),
     _plain("format_type", "integer,integer -> text", format_type, takes_null=True),
     _plain("to_regtype", "text -> regtype", _to_regtype),

@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from cratepy.errors import SQLParseError
+from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions import intervals
 from cratepy.functions.arrays import element_of
 from cratepy.functions.keywords import KEYWORDS
@@ -19,7 +19,8 @@ from cratepy.functions.operators import array_depth
 from cratepy.functions.patterns import regexp_matches
 from cratepy.functions.signatures import Signature, signatures
 from cratepy.functions.values import INTEGER_RANGES
-from cratepy.model.types import INTEGER, TEXT, DataType
+from cratepy.model.expressions import Call, Cast, Literal
+from cratepy.model.types import BIGINT, INTEGER, TEXT, DataType
 from cratepy.records import dataclass
 
 Columns = tuple[tuple[str, DataType], ...]
@@ -46,6 +47,20 @@ def innermost(data_type: DataType) -> DataType:
     while data_type.kind == "array":
         data_type = element_of(data_type)
     return data_type
+
+
+def ordinality_of(call: Call) -> Call:
+    """A set function that counts the rows of another from 1. Raises UnsupportedFeature."""
+    array = call.arguments[0]
+    if call.function == "unnest" and array.type.element == call.type:
+        count = Call("array_length", (array, Literal(1, INTEGER)), INTEGER)
+    elif "_array_elements" in call.function:
+        count = Call(f"{array.type.kind}_array_length", (array,), INTEGER)
+    else:
+        raise UnsupportedFeature(
+            "WITH ORDINALITY of a function of columns is supported for the elements of one array only"
+        )
+    return Call("generate_series", (Literal(1, BIGINT), Cast(count, BIGINT)), BIGINT)
 
 
 def _unnest_columns(arguments: tuple[DataType, ...], _result: DataType) -> Columns:

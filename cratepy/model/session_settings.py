@@ -164,6 +164,7 @@ SILENT_SETTINGS: Final[dict[str, str]] = {
     "integer_datetimes": "on",
     "intervalstyle": "postgres",
     "is_superuser": "on",
+    "jit": "off",
     "lc_collate": "C",
     "lc_ctype": "C",
     "lc_messages": "C",

@@ -73,6 +73,7 @@ from cratepy.server.session_settings import SessionSettings
 from cratepy.server.sessions import SessionRegistry
 from cratepy.server.splitting import split_statements
 from cratepy.server.transactions import TransactionBlock
+from cratepy.server.unseen_writes import UnseenWrites
 from cratepy.sql.session_view import SessionView
 
 #: Plans of which executions with other parameters can be run as one bulk.
@@ -139,6 +140,8 @@ class SessionServices:
     compiler: Compiler
     constant_values: ConstantValues | None = None
     sequences: Sequences | None = None
+    #: What the sessions of this node have written in blocks that they have committed.
+    committed: UnseenWrites = field(default_factory=UnseenWrites)
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
 
 
@@ -186,8 +189,7 @@ class Session:
         self.terminate: Callable[[], None] = lambda: None
         #: Who holds prepared statements; called with a name, or None for all.
         self.deallocate: Callable[[str | None], bool] = lambda name: False
-        #: Tables that the session has written to, each with those of its partitions (or itself) that were refreshed since.
-        self._written: dict[str, set[str]] = {}
+        self._written = UnseenWrites()
         self._derived_version = -1
         self._view = SessionView(user=user)
         self._view_key: tuple[Any, ...] = ()
@@ -302,14 +304,19 @@ class Session:
             await self.services.execution.show_writes({uuid for _, uuid in searched_tables(compiled.plan)})
         elif unseen := self._unseen(compiled.plan):
             await self.services.execution.show_writes({uuid for _, uuid in unseen})
-            for table, uuid in unseen:
-                self._written[table].add(uuid)
+            for refreshed, uuid in unseen:
+                refreshed.add(uuid)
         handler = SESSION_PLANS.get(plan_type)
         if handler is not None:
             result = await handler(self, compiled, parameters)
         else:
             context, timeout_s = self.context(compiled, parameters), self.settings.statement_timeout_s
-            result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
+            try:
+                result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
+            except CrateError:
+                if isinstance(compiled.plan, (*BULK_PLANS, CopyFromPlan, ChainPlan)):
+                    self._note_write(compiled.plan)  # Some of its rows may be written.
+                raise
             self._take_over(context, compiled.plan)
         if compiled.notices:
             result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
@@ -342,14 +349,14 @@ class Session:
             self._take_over(context, compiled.plan)
         return outcome
 
-    def _unseen(self, plan: Plan) -> set[tuple[str, str]]:
-        """What a statement searches, and the session has written to since it was refreshed: see :func:`searched_tables`."""
-        written = self._written
-        if not written or is_by_key(plan) or self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
-            return set()
-        return {
-            (table, uuid) for table, uuid in searched_tables(plan) if table in written and uuid not in written[table]
-        }
+    def _unseen(self, plan: Plan) -> list[tuple[set[str], str]]:
+        """What has to be refreshed before the statement: see :meth:`UnseenWrites.searched_by`."""
+        own, committed = self._written, self.services.committed
+        if not (own.tables or committed.tables) or is_by_key(plan) or self.protocol == "http":
+            return []
+        if self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
+            return []
+        return [*own.searched_by(plan), *committed.searched_by(plan)]
 
     def _take_over(self, context: StatementContext, plan: Plan) -> None:
         """What a statement that was run leaves in its session."""
@@ -367,9 +374,9 @@ class Session:
         if self.protocol == "http":
             return  # Whoever writes much over HTTP would pay for it with each search: there a request asks for it.
         if isinstance(plan, InsertPlan | UpdatePlan | DeletePlan | CopyFromPlan):
-            self._written[plan.table_uuid] = set()
-            if len(self._written) > limits.SESSION_WRITTEN_TABLES_MAX:
-                del self._written[next(iter(self._written))]
+            self._written.add(plan.table_uuid)
+            if self.transaction_status != "I":
+                self.block.written.add(plan.table_uuid)
         elif isinstance(plan, CreateTableAsPlan):
             self._note_write(plan.insert)
         elif isinstance(plan, ChainPlan):

@@ -9,6 +9,7 @@ from cratepy import limits
 from cratepy.errors import InFailedTransaction, SavepointUnknown, TooManyRequests
 from cratepy.execution.results import Result
 from cratepy.model.plan import CompiledStatement, TransactionPlan
+from cratepy.server.unseen_writes import UnseenWrites
 
 if TYPE_CHECKING:
     from cratepy.server.session import Session
@@ -22,6 +23,7 @@ class TransactionBlock:
     def __init__(self) -> None:
         #: Statements that have written.
         self.writes = 0
+        self.written = UnseenWrites()
         #: Names with ``writes`` of their time, the newest last.
         self.savepoints: list[tuple[str | None, int]] = []
 
@@ -43,6 +45,8 @@ async def run_transaction_statement(
         warning: str | None = "there is no transaction in progress"
     elif plan.action in ("commit", "rollback"):
         warning = ROLLBACK_WARNING if session.block.writes and (plan.action == "rollback" or status == "E") else None
+        for table_uuid in session.block.written.tables:
+            session.services.committed.add(table_uuid)
         session.transaction_status, session.block = "I", TransactionBlock()
         session.settings.end_local()
         await session.close_cursors(holdable=False)

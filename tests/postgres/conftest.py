@@ -1,3 +1,4 @@
+import psycopg
 import pytest
 
 from demo.processes import Cluster
@@ -7,3 +8,20 @@ from demo.processes import Cluster
 def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("postgres")) as running:
         yield running
+
+
+@pytest.fixture
+def connect(cluster):
+    """Opens sessions that end with the test; ``told`` of each collects its notices and warnings."""
+    opened = []
+
+    def open_session(node=0, **options):
+        connection = psycopg.connect(cluster.nodes[node].dsn, autocommit=True, **options)
+        connection.told = []
+        connection.add_notice_handler(lambda notice: connection.told.append(notice.message_primary))
+        opened.append(connection)
+        return connection
+
+    yield open_session
+    for connection in opened:
+        connection.close()

@@ -71,8 +71,6 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
         return sql
     if source.kind == target.kind == "ip":
         return sql
-    if target.kind == "json" and source.kind in ("text", "character"):
-        return None  # The text may have to be checked.
     if source.kind in TEXT_KINDS and target.kind in ("text", "json") and target.length is None:
         if source.kind == "character":
             return f"rtrim({sql}, ' ')"

@@ -23,6 +23,7 @@ from cratepy.execution.engine.trees import (
     passing,
     same,
 )
+from cratepy.functions.tables import ordinality_of
 from cratepy.model.expressions import (
     Aggregate,
     Call,
@@ -303,16 +304,17 @@ class Pushing:
         return Pushed(changed, left.known)
 
     def _table_function(self, relation: TableFunction) -> Pushed:
-        if relation.with_ordinality or (len(relation.columns) != 1 and relation.function != "unnest"):
+        own = relation.columns[:-1] if relation.with_ordinality else relation.columns
+        if len(own) != 1 and (relation.with_ordinality or relation.function != "unnest"):
             raise UnsupportedFeature(f"{relation.function} of several columns cannot use columns of an outer query")
         domain = self._domain()
         arguments = tuple(outer_bound(argument, domain.known) for argument in relation.arguments)
         if relation.function == "unnest":
-            calls = [
-                Call("unnest", (argument,), c.type) for argument, c in zip(arguments, relation.columns, strict=True)
-            ]
+            calls = [Call("unnest", (argument,), c.type) for argument, c in zip(arguments, own, strict=True)]
         else:
             calls = [Call(relation.function, arguments, relation.columns[0].type)]
+        if relation.with_ordinality:
+            calls.append(ordinality_of(calls[0]))
         items = tuple(Item(c.id, c.name, call) for c, call in zip(relation.columns, calls, strict=True))
         return Pushed(ProjectSet(domain.relation, items), domain.known)
 

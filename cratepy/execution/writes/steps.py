@@ -27,6 +27,8 @@ from cratepy.execution.writes.row_expressions import evaluate, is_deterministic
 from cratepy.execution.writes.values import at_rest, by_row, column_of_raw_values, column_of_values, values_of
 from cratepy.functions.casts import plain_text
 from cratepy.functions.evaluate import subexpressions, value_of
+from cratepy.functions.json_documents import document_of
+from cratepy.functions.tables import innermost
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow
 from cratepy.model.expressions import Column, Expression, Literal, SubqueryValue
@@ -34,7 +36,7 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.subcolumns import split_path
-from cratepy.model.types import BOOLEAN, DataType
+from cratepy.model.types import BOOLEAN, JSON, DataType
 from cratepy.model.utf8 import bad_texts, mended
 from cratepy.storage.text.fields import refused_rows
 
@@ -229,8 +231,18 @@ def check_columns(block: RowBlock) -> None:
         column = block.layout.by_oid[oid]
         if is_limited(column):
             block.columns[oid] = limited(array, column, block.errors)
+        if innermost(column.type) == JSON:
+            _check_json(block, array, column.type)
     if block.layout.has_costly_analyzers:
         for row, error in refused_rows(block.layout.definition, block.columns, block.count):
+            block.errors.setdefault(row, error)
+
+
+def _check_json(block: RowBlock, array: pa.Array, data_type: DataType) -> None:
+    for row, value in enumerate(from_arrow(array, data_type)):
+        try:
+            document_of(value, data_type)
+        except CrateError as error:
             block.errors.setdefault(row, error)
 
 

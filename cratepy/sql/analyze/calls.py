@@ -17,6 +17,7 @@ from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.json_calls import JSON_CALLS, plain_json_call
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.session_calls import SESSION_CALLS
+from cratepy.sql.analyze.table_sizes import SIZE_FUNCTIONS, size_query
 from cratepy.sql.analyze.typing import cast_to, resolved, settled
 from cratepy.sql.analyze.walk import is_written_alike
 from cratepy.sql.parse import tree
@@ -59,6 +60,8 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
 
 def _scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
     plain = node.name[-1]
+    if plain in SIZE_FUNCTIONS:
+        return a.analyze(size_query(node))
     if plain in SESSION_CALLS:
         others = ", as a value of an INSERT and as a DEFAULT" if plain == "nextval" else ""
         raise UnsupportedFeature(f"{plain} is supported only as a whole item of the outermost select list{others}")

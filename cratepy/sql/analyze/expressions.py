@@ -256,7 +256,7 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
 def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> None:
     """A string beside a type without an order (an object, a point) need not be one of its values to be refused."""
     types = [left.type, right.type]
-    if ANY_JSON in types:
+    if ANY_JSON in types or JSONB in types:
         return
     try:
         registry.resolve(f"op_{operator}", [common(types)] * 2)

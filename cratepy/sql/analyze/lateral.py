@@ -5,16 +5,16 @@ Such a function is computed for each row, as one in the select list is.
 
 from __future__ import annotations
 
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import SQLParseError
 from cratepy.functions import registry
+from cratepy.functions.tables import ordinality_of
 from cratepy.model.expressions import Call, Column, Expression, Literal
 from cratepy.model.relations import Item, Values
-from cratepy.model.types import BIGINT, INTEGER, TEXT
+from cratepy.model.types import BIGINT, TEXT
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.schema_text import column_references
 from cratepy.sql.analyze.scope import DerivedSource, Scope
-from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.analyze.walk import column_ids
 from cratepy.sql.parse import tree
 
@@ -44,8 +44,8 @@ def lateral_function(
         values = [Call("subscript", (row, Literal(name, TEXT)), kind) for name, kind in declared]
     names = column_names(table, [name for name, _ in declared])
     if table.with_ordinality:
-        a.sets.append(Item(context.next_id(), "ordinality", _positions(call)))
-        values.append(cast_to(context, Column(a.sets[-1].id, "ordinality", INTEGER), BIGINT))
+        a.sets.append(Item(context.next_id(), "ordinality", ordinality_of(call)))
+        values.append(Column(a.sets[-1].id, "ordinality", BIGINT))
         names.append("ordinality")
     alias = table.alias or written.name[-1]
     if len(table.columns) > len(names):
@@ -55,13 +55,3 @@ def lateral_function(
     names[: len(table.columns)] = table.columns
     columns = tuple(zip(names, values, strict=True))
     return DerivedSource(Values(rows=(), columns=()), columns, alias, is_function=True), tuple(a.sets)
-
-
-def _positions(call: Call) -> Call:
-    """A set function that counts the rows of the call from 1."""
-    one, array = Literal(1, INTEGER), call.arguments[0]
-    if call.function == "unnest" and array.type.element == call.type:
-        return Call("generate_subscripts", (array, one), INTEGER)
-    if "_array_elements" in call.function:
-        return Call("generate_series", (one, Call(f"{array.type.kind}_array_length", (array,), INTEGER)), INTEGER)
-    raise UnsupportedFeature("WITH ORDINALITY of a lateral function is supported for the elements of one array only")

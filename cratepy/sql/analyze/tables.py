@@ -38,6 +38,7 @@ from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, co
 from cratepy.sql.analyze.lateral import column_names, lateral_function
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.scope import DerivedSource, Scope, Source, TableSource, WithBinding
+from cratepy.sql.analyze.table_sizes import SIZES, built_in_views
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.analyze.walk import outer_ids
 from cratepy.sql.parse import tree
@@ -126,7 +127,10 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Bui
 def _named(context: Context, table: tree.TableName, scope: Scope) -> Source:
     if len(table.parts) == 1 and table.parts[0] in scope.with_names:
         return _with_name(context, table, scope.with_names[table.parts[0]])
-    found = context.catalog.relation(table.parts)
+    found = (
+        built_in_views()[SIZES] if table.parts == (SIZES.schema, SIZES.name) else context.catalog.relation(table.parts)
+    )
+    found = built_in_views().get(found.name, found)
     alias = table.alias if table.alias is not None else found.name.name
     schema = None if table.alias is not None else found.name.schema
     if isinstance(found, ViewDefinition):

@@ -23,6 +23,8 @@ PARAMETER: Final = "$"
 BITS: Final = "b'"
 END: Final = ""
 
+#: CrateDB reserves more words than the grammar needs. PostgreSQL's clients do not quote those: pandas has a column ``index``.
+_NO_NAMES: Final = RESERVED - {"index", "input", "function", "directory", "costs", "called", "returns", "first", "last"}
 _SPECIAL: Final = {
     TokenType.STRING: STRING,
     TokenType.BYTE_STRING: STRING,
@@ -139,7 +141,7 @@ class Cursor:
 
     def is_name(self) -> bool:
         key = self.key
-        return key == QUOTED or (key not in RESERVED and (key[:1].isalpha() or key[:1] == "_"))
+        return key == QUOTED or (key not in _NO_NAMES and (key[:1].isalpha() or key[:1] == "_"))
 
     def any_word(self) -> str:
         """A word in a place where reserved ones are fine, too (after a dot, after AS)."""

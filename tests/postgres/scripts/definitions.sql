@@ -49,3 +49,14 @@ SELECT count(*) FROM a
 DROP TABLE IF EXISTS a, nothing, b CASCADE
 SELECT * FROM b
 --> ERROR
+CREATE TABLE words (index INT, first TEXT, input TEXT, function TEXT)
+INSERT INTO words (index, first, input) VALUES (1, 'a', 'b')
+--> INSERT 0 1
+SELECT index, words.first, input, function FROM words WHERE index = 1 ORDER BY first NULLS FIRST
+--> [(1, 'a', 'b', None)]
+SELECT pg_table_size('words') > 0, pg_relation_size('w'), pg_database_size(current_database()) >= pg_total_relation_size('words')
+--> [(True, 0, True)]
+SELECT relname FROM pg_class WHERE relname IN ('w', 'words') ORDER BY pg_total_relation_size(oid) DESC
+--> [('words',), ('w',)]
+SELECT relname, pg_table_size(relid) > 0 FROM pg_stat_user_tables WHERE schemaname = 'scripted'
+--> [('words', True)]

@@ -66,3 +66,7 @@ SELECT count(DISTINCT b), count(*) FROM (SELECT DISTINCT b FROM d) x
 UPDATE d SET b = jsonb_set(b, '{n}', to_jsonb(id + 1)) || jsonb_build_object('m', id) WHERE id = 6 RETURNING b
 --> [({'m': 6, 'n': 7},)]
 CREATE TABLE copied AS SELECT id, b, ARRAY[b] AS bs FROM d WHERE id = 3
+SELECT b > '1', b <= '[2, 1, 0]', b -> 'n' >= '1.5', b < 'null' FROM d ORDER BY id
+--> [(True, False, True, False), (True, True, None, False), (False, True, None, False), (None, None, None, None), (False, True, None, False), (True, False, True, False)]
+UPDATE d SET j = 'x'::json WHERE id = 1
+--> ERROR

@@ -25,3 +25,5 @@ SELECT (sensor, at) > ('a', 1), (sensor, at) <= ('a', 2), (sensor, at) = ('b', 1
 --> [(None, None, False, None), (True, True, False, True), (True, False, True, True), (False, True, False, True), (None, None, False, True)]
 SELECT (1, 2) = (1, 2, 3)
 --> ERROR
+SELECT ARRAY(SELECT t FROM unnest(tags) WITH ORDINALITY u(t, n) ORDER BY n DESC) FROM r ORDER BY value
+--> [([None, 'y'],), ([],), ([],), (['y', 'x'],), (['z'],)]

@@ -1,0 +1,1 @@
+"""Drivers, ORMs and tools as their users run them."""

@@ -1,0 +1,60 @@
+// node-postgres, postgres.js, knex, Sequelize, TypeORM and Drizzle: each makes a table, writes a row and finds it.
+const { deepEqual, rejects } = require("node:assert/strict");
+
+const url = process.env.DSN;
+const row = { data: { tags: ["a"] }, raw: Buffer.from([0, 255]), seen: new Date(1700000000123) };
+const stored = [{ id: 1, ...row }];
+const columns = "(id SERIAL PRIMARY KEY, data JSONB, raw BYTEA, seen TIMESTAMPTZ)";
+
+const clients = {
+  async pg() {
+    const db = new (require("pg").Client)(url);
+    await db.connect();
+    await db.query(`CREATE TEMP TABLE t ${columns}`);
+    await db.query("INSERT INTO t (data, raw, seen) VALUES ($1, $2, $3)", Object.values(row));
+    deepEqual((await db.query("SELECT * FROM t WHERE data @> $1", [row.data])).rows, stored);
+    await rejects(db.query("INSERT INTO t (id) VALUES (1)"), { code: "23505" });
+  },
+  async postgres() {
+    const sql = require("postgres")(url, { max: 1 });
+    await sql.unsafe(`CREATE TEMP TABLE t ${columns}`);
+    await sql.begin((sql) => sql`INSERT INTO t ${sql(row)}`);
+    deepEqual([...(await sql`SELECT * FROM t WHERE data ? ${"tags"}`)], stored);
+  },
+  async knex() {
+    const db = require("knex")({ client: "pg", connection: url, pool: { min: 1, max: 1 } });
+    await db.schema.createTable("knex", (t) => [t.increments(), t.jsonb("data"), t.binary("raw"), t.timestamp("seen").index()]);
+    await db("knex").insert(row).onConflict("id").merge();
+    deepEqual(await db("knex").whereJsonSupersetOf("data", row.data), stored);
+    deepEqual(Object.keys(await db("knex").columnInfo()).sort(), ["data", "id", "raw", "seen"]);
+  },
+  async sequelize() {
+    const { Sequelize, JSONB, BLOB, DATE } = require("sequelize");
+    const db = new Sequelize(url, { logging: false, schema: "doc", pool: { max: 1 } });
+    const Thing = db.define("thing", { data: JSONB, raw: BLOB, seen: DATE }, { timestamps: false });
+    await db.getQueryInterface().createTable("things", Thing.getAttributes());
+    await Thing.create(row);
+    deepEqual(await Thing.findAll({ where: { data: { [Sequelize.Op.contains]: row.data } }, raw: true }), stored);
+  },
+  async typeorm() {
+    const { DataSource, EntitySchema } = require("typeorm");
+    const id = { type: "int", primary: true, generated: true };
+    const Item = new EntitySchema({
+      name: "item",
+      columns: { id, data: { type: "jsonb" }, raw: { type: "bytea" }, seen: { type: "timestamptz" } },
+    });
+    const db = await new DataSource({ type: "postgres", url, entities: [Item], synchronize: true, poolSize: 1 }).initialize();
+    await db.getRepository(Item).save({ ...row });
+    deepEqual(await db.getRepository(Item).find(), stored);
+  },
+  async drizzle() {
+    const { pgTable, serial, jsonb } = require("drizzle-orm/pg-core");
+    const db = require("drizzle-orm/node-postgres").drizzle({ connection: { connectionString: url, max: 1 } });
+    const t = pgTable("t", { id: serial().primaryKey(), data: jsonb() });
+    await db.execute(`CREATE TEMP TABLE t ${columns}`);
+    await db.insert(t).values({ data: row.data });
+    deepEqual(await db.select().from(t), [{ id: 1, data: row.data }]);
+  },
+};
+
+clients[process.argv[2]]().then(() => process.exit());

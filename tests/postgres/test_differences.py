@@ -1,0 +1,94 @@
+"""Where cratepy is not PostgreSQL, and says so; and what takes several sessions to see."""
+
+import pytest
+from psycopg import OperationalError, errors
+
+from demo.processes import SqlError, polls
+
+UNENFORCED = [
+    "CREATE TEMP TABLE u (id INT PRIMARY KEY, name TEXT UNIQUE)",
+    "CREATE TEMP TABLE u (a INT, b INT, PRIMARY KEY (a, b), CONSTRAINT half UNIQUE (a))",
+    "CREATE TEMP TABLE u (id INT REFERENCES t (id) ON DELETE SET NULL NOT NULL)",
+    "ALTER TABLE t ADD FOREIGN KEY (id) REFERENCES t DEFERRABLE INITIALLY DEFERRED",
+    "ALTER TABLE t ADD PRIMARY KEY (id)",
+    "CREATE UNIQUE INDEX ON t (id)",
+    "LOCK TABLE t",
+    "SELECT * FROM t LIMIT 1 FOR UPDATE SKIP LOCKED",
+    "SELECT pg_try_advisory_lock(1)",
+    "WITH gone AS (DELETE FROM t RETURNING id) INSERT INTO t SELECT * FROM gone",
+]
+
+
+@pytest.mark.parametrize("statement", UNENFORCED)
+def test_what_cannot_be_enforced_is_refused_or_told(connect, statement):
+    session = connect()
+    session.execute("CREATE TEMP TABLE t (id INT)")
+    with pytest.raises(errors.FeatureNotSupported, match=r"is not enforced: .* SET unenforced = notice"):
+        session.execute(statement)
+    session.execute("SET unenforced = notice")
+    session.execute(statement)
+    (notice,) = session.told
+    assert "is not enforced" in notice
+
+
+def test_a_rollback_warns_only_of_writes_that_it_would_undo(connect):
+    session = connect()
+    session.execute("CREATE TEMP TABLE t (id INT); BEGIN; INSERT INTO t VALUES (1); SAVEPOINT a; ROLLBACK TO a")
+    assert session.told == []
+    session.execute("ROLLBACK")
+    assert session.told == ["there are no transactions: what was written since BEGIN stays written"]
+
+
+def test_what_was_committed_is_seen_by_other_sessions_of_the_node(connect):
+    writer, reader = connect(), connect()
+    writer.execute("CREATE TABLE committed (id INT) WITH (refresh_interval = 0)")
+    writer.execute("INSERT INTO committed VALUES (1)")
+    assert reader.execute("SELECT sum(id) FROM committed").fetchall() == [(None,)]
+    writer.execute("BEGIN; INSERT INTO committed VALUES (2); COMMIT")
+    assert reader.execute("SELECT sum(id) FROM committed").fetchall() == [(3,)]
+
+
+def test_chains_refuse_what_they_cannot_do_before_they_write(connect):
+    session = connect()
+    session.execute("CREATE TEMP TABLE t (id INT PRIMARY KEY)")
+    with pytest.raises(errors.FeatureNotSupported, match="after its WITH has changed it"):
+        session.execute("WITH new AS (INSERT INTO t VALUES (1)) SELECT * FROM t")
+    with pytest.raises(errors.OutOfMemory, match="more than 100000 rows"):
+        session.execute("WITH new AS (INSERT INTO t SELECT * FROM generate_series(0, 100000) RETURNING id) SELECT 1")
+    with pytest.raises(errors.UniqueViolation, match="earlier steps of the statement have changed 1 rows"):
+        session.execute(
+            "WITH new AS (INSERT INTO t VALUES (%s) RETURNING id) INSERT INTO t SELECT id * %s FROM new", (5, 1)
+        )
+    assert session.execute("SELECT * FROM t").fetchall() == [(5,)]
+
+
+def test_qualify_filters_by_window_functions(connect):
+    query = "SELECT n, rank() OVER (PARTITION BY n % 2 ORDER BY n DESC) AS place FROM generate_series(1, 6) n QUALIFY place = 2 ORDER BY n"
+    assert connect().execute(query).fetchall() == [(3, 2), (4, 2)]
+    assert connect().execute("SELECT qualify FROM generate_series(1, 1) qualify").fetchall() == [(1,)]
+
+
+def test_temporary_tables_are_the_sessions_own_and_end_with_it(cluster, connect):
+    admin = connect()
+    admin.execute("CREATE USER maker WITH (password = 'p'); GRANT DDL ON SCHEMA doc TO maker")
+    admin.execute("CREATE USER reader WITH (password = 'p'); GRANT DQL TO reader")
+    maker, reader = connect(1, user="maker", password="p"), connect(1, user="reader", password="p")
+    maker.execute("CREATE TEMP TABLE mine (id INT); INSERT INTO mine VALUES (1)")
+    assert maker.execute("SELECT * FROM mine").fetchall() == [(1,)]
+    listed = "SELECT table_schema FROM information_schema.tables WHERE table_name = 'mine'"
+    ((schema,),) = admin.execute(listed).fetchall()
+    with pytest.raises(errors.UndefinedTable):
+        admin.execute("SELECT * FROM mine")
+    with pytest.raises(errors.InvalidSchemaName):
+        reader.execute(f"SELECT * FROM {schema}.mine")
+    with pytest.raises(errors.InsufficientPrivilege):
+        reader.execute("CREATE TEMP TABLE other (id INT)")
+    with pytest.raises(SqlError, match="need a session over PostgreSQL's protocol"):
+        cluster.nodes[0].sql("CREATE TEMP TABLE other (id INT)")
+    with pytest.raises(errors.InsufficientPrivilege):
+        reader.execute("SELECT pg_terminate_backend(%s)", (maker.info.backend_pid,))
+    ended = connect(1).execute("SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'maker'")
+    assert ended.fetchall() == [(maker.info.backend_pid, True)]
+    assert any(not admin.execute(listed).fetchall() for _ in polls(30))
+    with pytest.raises(OperationalError):
+        maker.execute("SELECT 1")
