@@ -2,7 +2,8 @@
 
 ``nodes_1`` is a single node of format 1; ``nodes_2`` are three nodes whose logs and manifests know primary terms and names of
 writes; of ``nodes_3`` the primary of table ``t`` has flushed five rows that were in flight: its replica lacks them, and its manifest has a
-``local_checkpoint`` lower than ``max_seq_no``. All were killed.
+``local_checkpoint`` lower than ``max_seq_no``. ``nodes_4`` is a single node with a resized and published table, retention, sequences and
+PostgreSQL's types. All were killed.
 """
 
 from __future__ import annotations
@@ -82,3 +83,19 @@ def test_flushed_rows_that_a_replica_lacks_are_on_all_copies_or_none(tmp_path: P
         asked = next(node for node in cluster.nodes if node is not victim)
         asked.sql("REFRESH TABLE t")
         assert asked.sql(query)["rows"] == rows
+
+
+def test_resized_tables_publications_and_sequences_are_all_there(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_4.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    with cluster:
+        node = cluster.nodes[0]
+        wait_until_green(node)
+        node.sql("REFRESH TABLE t, parts")
+        rows = [[n, "\\xff", "01:00:00", "::1", "[ 1]", str(n) if n < 10 else "{}"] for n in range(4, 11)]
+        assert node.sql("SELECT * FROM t ORDER BY id")["rows"] == rows
+        assert node.sql("SELECT pubname, tablename FROM pg_publication_tables")["rows"] == [["p", "t"]]
+        # Behind the ranges of 32 that the node had reserved.
+        assert node.sql("SELECT nextval('s'), nextval('t_id_seq')")["rows"] == [[38, 43]]
+        assert node.sql("SELECT count(*), obj_description('t'::regclass) FROM parts")["rows"] == [[2, "all new types"]]
+        assert "retention.period" in node.sql("SHOW CREATE TABLE parts")["rows"][0][0]
