@@ -52,13 +52,14 @@ def innermost(data_type: DataType) -> DataType:
 def ordinality_of(call: Call) -> Call:
     """A set function that counts the rows of another from 1. Raises UnsupportedFeature."""
     array = call.arguments[0]
-    if call.function == "unnest" and array.type.element == call.type:
-        count = Call("array_length", (array, Literal(1, INTEGER)), INTEGER)
+    if call.function == "unnest" and all(array_depth(argument.type) == 1 for argument in call.arguments):
+        lengths = (Call("array_length", (argument, Literal(1, INTEGER)), INTEGER) for argument in call.arguments)
+        count = Call("greatest", (Literal(0, INTEGER), *lengths), INTEGER)
     elif "_array_elements" in call.function:
         count = Call(f"{array.type.kind}_array_length", (array,), INTEGER)
     else:
         raise UnsupportedFeature(
-            "WITH ORDINALITY of a function of columns is supported for the elements of one array only"
+            "WITH ORDINALITY of a function of columns is supported for the elements of arrays only"
         )
     return Call("generate_series", (Literal(1, BIGINT), Cast(count, BIGINT)), BIGINT)
 

@@ -92,3 +92,22 @@ def test_temporary_tables_are_the_sessions_own_and_end_with_it(cluster, connect)
     assert any(not admin.execute(listed).fetchall() for _ in polls(30))
     with pytest.raises(OperationalError):
         maker.execute("SELECT 1")
+
+
+def test_statements_that_stand_for_others_need_their_rights_each_time(connect):
+    admin = connect()
+    admin.execute("CREATE TABLE guarded (id INT); CREATE USER visitor WITH (password = 'p'); GRANT DQL, DML TO visitor")
+    visitor = connect(user="visitor", password="p")
+    visitor.execute("PREPARE wipe AS DELETE FROM guarded")
+    admin.execute("REVOKE DML FROM visitor")
+    for statement in ("EXECUTE wipe", "DROP TABLE IF EXISTS guarded, other", "TRUNCATE guarded, guarded"):
+        with pytest.raises(errors.InsufficientPrivilege):
+            visitor.execute(statement)
+
+
+@pytest.mark.parametrize(
+    "query", ["j FROM t ORDER BY j", "rank() OVER (ORDER BY j) FROM t", "json_agg(j ORDER BY j) FROM t"]
+)
+def test_jsonb_is_not_sorted_as_its_text(connect, query):
+    with pytest.raises(errors.FeatureNotSupported, match="Cannot ORDER BY 'j'"):
+        connect().execute(f"WITH t(j) AS (VALUES ('9'::jsonb), ('10'::jsonb)) SELECT {query}")

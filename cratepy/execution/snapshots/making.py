@@ -22,6 +22,7 @@ from cratepy.execution.snapshots.sending import SEND_ACTION, SendShard, ShardSen
 from cratepy.model.commands import EndSnapshot
 from cratepy.model.snapshots import RunningSnapshot, SnapshotState
 from cratepy.model.state import ClusterState
+from cratepy.model.temporary import is_temporary
 from cratepy.records import dataclass
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.cleaning import Claim, clean
@@ -301,7 +302,7 @@ def contents_of(snapshot: RunningSnapshot, state: ClusterState, manifests: list[
         return contents
     return msgspec.structs.replace(
         contents,
-        views=tuple(state.views.values()),
+        views=tuple(view for view in state.views.values() if not is_temporary(view.name.schema)),
         roles=tuple(state.roles.values()),
         analyzers=tuple(state.analyzers.values()),
         settings=state.settings_persistent,

@@ -162,7 +162,10 @@ def _sort_key(
     """``known``: expressions that are analyzed already, by how they were written."""
     nulls_first = item.is_descending if item.nulls_first is None else item.nulls_first
     found = next((expression for node, expression in known if is_written_alike(node, item.expression)), None)
-    return SortKey(a.analyze(item.expression) if found is None else found, item.is_descending, nulls_first)
+    key = a.analyze(item.expression) if found is None else found
+    if key.type.kind == "jsonb":
+        raise UnsupportedFeature(f"Cannot ORDER BY '{printed(item.expression)}': invalid data type 'jsonb'.")
+    return SortKey(key, item.is_descending, nulls_first)
 
 
 # --- window functions ------------------------------------------------------------------------------------------------

@@ -27,3 +27,5 @@ SELECT (1, 2) = (1, 2, 3)
 --> ERROR
 SELECT ARRAY(SELECT t FROM unnest(tags) WITH ORDINALITY u(t, n) ORDER BY n DESC) FROM r ORDER BY value
 --> [([None, 'y'],), ([],), ([],), (['y', 'x'],), (['z'],)]
+SELECT u.* FROM r, unnest(tags, ARRAY[at]) WITH ORDINALITY u(a, b, n) ORDER BY value, n
+--> [('y', 3, 1), (None, None, 2), (None, 2, 1), (None, 1, 1), ('x', 1, 1), ('y', None, 2), ('z', 4, 1)]

@@ -113,7 +113,7 @@ def test_dropping_what_need_not_be_there_changes_nothing() -> None:
         ("alter column nosuch set default 1", "ColumnUnknownException[Column nosuch unknown]"),
         ("alter column a set default 'x'", "SQLParseException[Cannot cast `'x'` of type `text` to type `integer`]"),
         ("alter column g set default 1", "UnsupportedFeatureException[Generated column `g` cannot have a DEFAULT]"),
-        ("alter column a type bigint", "ParsingException[line 1:30: "),
+        ("alter column a type bigint", "UnsupportedFeatureException[Column a cannot change from integer to bigint"),
         ("add column n int check (a > 0)", "UnsupportedFeatureException[CHECK constraint on column `n` cannot refer to column `a`."),
         ("add column n int constraint both check (n > 0)", "SQLParseException[a check constraint of the same name is already declared [both]]"),
     ],

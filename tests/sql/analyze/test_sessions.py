@@ -35,7 +35,11 @@ from tests.sql.analyze.helpers import TABLES, analysis, plan_of
         ('set search_path = a, "B"', SetPlan(values=(("search_path", Literal("a, B", TEXT)),)), "SET"),
         ("set time zone 'UTC'", SetPlan(values=(("timezone", Literal("UTC", TEXT)),)), "SET"),
         ("set names 'utf8'", SetPlan(values=(("client_encoding", Literal("utf8", TEXT)),)), "SET"),
-        ("set session characteristics as transaction read only", NoOperationPlan(), "SET"),
+        (
+            "set session characteristics as transaction read only",
+            TransactionPlan(action="set_default", is_read_only=True),
+            "SET",
+        ),
         (
             "set global stats = {jobs_log_size = 1}",
             CommandPlan(command=SetClusterSettings(settings={"stats.jobs_log_size": 1})),
@@ -68,7 +72,7 @@ from tests.sql.analyze.helpers import TABLES, analysis, plan_of
         ("deallocate all", DeallocatePlan(name=None), "DEALLOCATE"),
         ("discard all", DeallocatePlan(name=None, discards_session=True), "DISCARD"),
         ("discard plans", NoOperationPlan(), "DISCARD"),
-        ("listen x", NoOperationPlan(), "LISTEN"),
+        ("listen x", NoOperationPlan(notice="LISTEN does nothing: there are no notifications"), "LISTEN"),
         ("analyze", NoOperationPlan(rowcount=1), "ANALYZE"),
     ],
 )
