@@ -398,6 +398,11 @@ class World:
         self._take(owner, copy, replica, name)
 
     def _is_obeyed(self, copy: Copy, replica: Node, name: str) -> bool:
+        if (
+            replica.state.nodes.get(replica.id) != _member_of(replica.id, replica.incarnation)
+            and self.broken != "restart"
+        ):
+            return False
         routing = replica.routing
         is_here = any(c.allocation_id == name and c.node_id == replica.id and not c.is_primary for c in routing.copies)
         return (is_here and routing.primary_term == copy.term) or self.broken == "fence"

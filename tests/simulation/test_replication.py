@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.simulation.replication import explore
 from tests.simulation.replication_mutants import OF_NODES, OF_RULES, fate
 from tests.simulation.runs import REPLICATION_STEPS, explore_replication
 
@@ -16,3 +17,10 @@ def test_no_acknowledged_write_is_lost_and_no_read_is_old() -> None:
 @pytest.mark.parametrize("name", [*OF_NODES, *OF_RULES])
 def test_a_broken_rule_is_found(name: str) -> None:
     assert fate(name, REPLICATION_STEPS) is not None
+
+
+@pytest.mark.parametrize("seed", [92462, 544359, 783793])
+def test_a_restarted_node_takes_no_copy_before_the_master_knows_of_the_restart(seed: int) -> None:
+    """One history in 90,000 needs the rule: a copy is reported complete, lost with its disk, and begun again under its name."""
+    assert explore(range(seed, seed + 1), REPLICATION_STEPS, "restart")[1] is not None
+    assert explore(range(seed, seed + 1), REPLICATION_STEPS)[1] is None

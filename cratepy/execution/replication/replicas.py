@@ -150,6 +150,7 @@ class ReplicaHost:
             table = state.tables.get(replica.table_uuid)
             return (
                 table is not None
+                and self._has_this_process(state)
                 and full_definition(state, table).version >= replica.definition_version
                 and table.routing[replica.shard].primary_term >= replica.primary_term
             )
@@ -160,10 +161,15 @@ class ReplicaHost:
             return None
         return self._routing_in(state, replica)
 
+    def _has_this_process(self, state: ClusterState) -> bool:
+        """Until the master knows of a restart, it believes news of the copies from before it, whose files may be lost since."""
+        known = state.nodes.get(self._cluster.node_id)
+        return known is not None and known.ephemeral_id == self._cluster.transport.ephemeral_id
+
     def _routing_in(self, state: ClusterState, replica: Replica) -> ShardRouting | None:
         """The shard's routing, if this node has the copy as a replica of the primary that asks. Any thread."""
         table = state.tables.get(replica.table_uuid)
-        if table is None:
+        if table is None or not self._has_this_process(state):
             return None
         routing = table.routing[replica.shard]
         is_here = any(
