@@ -556,6 +556,7 @@ class SequenceExhausted(SQLParseError):
 class NothingDrawn(SQLParseError):
     """``currval`` or ``lastval`` before the first ``nextval`` of the session."""
 
+    label = "IllegalStateException"
     sqlstate = "55000"
 
 
