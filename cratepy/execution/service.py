@@ -22,10 +22,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CLIENT_HUNG_UP,
     CrateError,
-    DiskFull,
     JobKilled,
-    RelationUnknown,
-    ShardUnavailable,
     StaleRouting,
 )
 from cratepy.execution.access.searchable_copies import SearchableCopies
@@ -289,8 +286,8 @@ class ExecutionService:
         try:
             with trio.move_on_after(limits.SHOW_WRITES_WAIT_S):
                 await self._writes.refresh(RefreshPlan(tables=tuple(sorted(tables))))
-        except (DiskFull, RelationUnknown, ShardUnavailable) as error:
-            log.info("a search does not see the newest rows: %s", error.message)
+        except* CrateError as errors:  # Shards are refreshed side by side, so their errors come in groups.
+            log.info("a search does not see the newest rows: %r", errors.exceptions[0])
 
     async def run_query(self, plan: QueryPlan, context: StatementContext) -> Result:
         """A query as part of a statement that runs already (INSERT … SELECT, the rows an UPDATE changes).
