@@ -544,8 +544,6 @@ class SavepointUnknown(SQLParseError):
 class NoTemporarySchema(UnsupportedFeature):
     """The session has no schema for temporary tables; one that may have it makes it and tries again."""
 
-    sqlstate = "0A000"
-
 
 class SequenceExhausted(SQLParseError):
     """A sequence has given its last number."""

@@ -656,7 +656,7 @@ JSONB_DEPTH_MAX: Final = 200
 JSONB_PLAIN_EXPONENT_MAX: Final = 400
 #: What a statement keeps in memory between two of its steps: the rows that a MERGE changes, the RETURNING of a WITH.
 STEP_ROWS_MAX: Final = 100_000
-STEP_BYTES_MAX: Final = 16 * 2**20
+STEP_BYTES_MAX: Final = 16 * MIB
 SAVEPOINTS_MAX: Final = 100_000
 #: How often a node looks for temporary tables whose session has ended.
 TEMPORARY_SWEEP_S: Final = 1.0

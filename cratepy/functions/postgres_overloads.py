@@ -5,7 +5,6 @@ A declaration named ``_<type>_<function>`` takes the place of that function wher
 
 from __future__ import annotations
 
-import base64
 import hashlib
 from collections.abc import Callable
 from typing import Any, Final
@@ -13,10 +12,11 @@ from typing import Any, Final
 from cratepy.errors import BadRequest, NotUtf8
 from cratepy.functions.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.functions.tables import flattened, innermost
+from cratepy.functions.tables import flattened
+from cratepy.functions.texts import ENCODERS
 from cratepy.functions.values import order_key
 from cratepy.model.canonical_texts import DAY_MICROS, bytea_bytes, bytea_text, time_micros, time_text
-from cratepy.model.types import BYTEA, TIME, DataType
+from cratepy.model.types import BYTEA, TIME, DataType, innermost
 
 _READ: Final[dict[DataType, Callable[[str], Any]]] = {BYTEA: bytea_bytes, TIME: time_micros}
 _WRITE: Final[dict[DataType, Callable[[Any], str]]] = {
@@ -51,14 +51,9 @@ def _byte(data: bytes, index: int) -> int:
 
 
 def _encoded(data: bytes, name: str) -> str:
-    match name.lower():
-        case "hex":
-            return data.hex()
-        case "base64":
-            return base64.b64encode(data).decode()
-        case "escape":
-            return "".join(chr(byte) if 0 < byte < 128 else f"\\{byte:03o}" for byte in data.replace(b"\\", b"\\\\"))
-    raise BadRequest(f"Encoding format '{name}' is not supported: hex, base64 and escape are")
+    if name.lower() not in ENCODERS:
+        raise BadRequest(f"Encoding format '{name}' is not supported: hex, base64 and escape are")
+    return ENCODERS[name.lower()](data)
 
 
 def _converted(value: str | bytes, encoding: str) -> str | bytes:

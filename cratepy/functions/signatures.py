@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from cratepy.functions.conversions import can_cast
 from cratepy.functions.numeric_bounds import bounded_argument
-from cratepy.model.types import TYPE_FACTS, TYPE_NAMES, DataType, array_of, common_type
+from cratepy.model.types import TYPE_FACTS, TYPE_NAMES, DataType, array_of, common_type, innermost
 from cratepy.records import dataclass
 
 #: Chooses a template by the types of the arguments and of the result; None: no template for them.
@@ -212,14 +212,8 @@ def _keep_lengths(
 def _is_same_kind(parameter: DataType, argument: DataType) -> bool:
     """Whether the types differ in their lengths only; of arrays, those of numerics."""
     if parameter.element is not None and argument.element is not None:
-        return _is_same_kind(parameter.element, argument.element) and _innermost(argument).kind == "numeric"
+        return _is_same_kind(parameter.element, argument.element) and innermost(argument).kind == "numeric"
     return parameter.kind == argument.kind and parameter.kind != "array"
-
-
-def _innermost(data_type: DataType) -> DataType:
-    while data_type.element is not None:
-        data_type = data_type.element
-    return data_type
 
 
 def _has_variable(data_type: DataType) -> bool:

@@ -50,10 +50,7 @@ def _current_schemas(context: Any, with_implicit: bool) -> list[str]:
 
 
 def _current_schema(context: Any) -> str:
-    return next(
-        (schema for schema in context.search_path if schema != "pg_catalog" and not is_temporary(schema)),
-        DEFAULT_SCHEMA,
-    )
+    return next(iter(_current_schemas(context, with_implicit=False)), DEFAULT_SCHEMA)
 
 
 def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str | None:
@@ -61,9 +58,7 @@ def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str |
     if name in context.settings:
         return str(context.settings[name])
     if name == "search_path":
-        return ", ".join(
-            schema for schema in context.search_path if schema != "pg_catalog" and not is_temporary(schema)
-        )
+        return ", ".join(_current_schemas(context, with_implicit=False))
     if name in DEFINITIONS:
         return DEFINITIONS[name].default
     if name in SILENT_SETTINGS:

@@ -20,7 +20,7 @@ from cratepy.functions.patterns import regexp_matches
 from cratepy.functions.signatures import Signature, signatures
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.expressions import Call, Cast, Literal
-from cratepy.model.types import BIGINT, INTEGER, TEXT, DataType
+from cratepy.model.types import BIGINT, INTEGER, TEXT, DataType, innermost
 from cratepy.records import dataclass
 
 Columns = tuple[tuple[str, DataType], ...]
@@ -41,12 +41,6 @@ class TableFunctionDeclaration:
     aliases: tuple[str, ...] = ()
     takes_arrays: bool = False
     doc: str = ""
-
-
-def innermost(data_type: DataType) -> DataType:
-    while data_type.kind == "array":
-        data_type = element_of(data_type)
-    return data_type
 
 
 def ordinality_of(call: Call) -> Call:

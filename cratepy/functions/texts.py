@@ -133,16 +133,19 @@ def _chr(code: int) -> str:
     return chr(code)
 
 
+#: The formats of ``encode``.
+ENCODERS: Final[dict[str, Callable[[bytes], str]]] = {
+    "hex": bytes.hex,
+    "base64": lambda data: base64.b64encode(data).decode(),
+    "escape": lambda data: "".join(map(_escaped, data)),
+}
+
+
 def _encode(text: str, form: str) -> str:
     data = _bytes_of(text)
-    match form:
-        case "hex":
-            return data.hex()
-        case "base64":
-            return base64.b64encode(data).decode()
-        case "escape":
-            return "".join(_escaped(byte) for byte in data)
-    raise SQLParseError(f"Encoding format '{form}' is not supported")
+    if form not in ENCODERS:
+        raise SQLParseError(f"Encoding format '{form}' is not supported")
+    return ENCODERS[form](data)
 
 
 def _bytes_of(text: str) -> bytes:

@@ -80,7 +80,7 @@ def quote_identifier(name: str) -> str:
     """The name as SQL text, quoted only if it has to be."""
     if name.isascii() and name.replace("_", "a").isalnum() and name == name.lower() and not name[0].isdigit():
         return name
-    return '"' + name.replace('"', '""') + '"'
+    return quoted_name(name)
 
 
 def quoted_name(*parts: str) -> str:

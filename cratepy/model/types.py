@@ -218,6 +218,13 @@ def array_of(element: DataType) -> DataType:
     return DataType("array", element=element)
 
 
+def innermost(data_type: DataType) -> DataType:
+    """The element type of an array of any depth; any other type as it is."""
+    while data_type.element is not None:
+        data_type = data_type.element
+    return data_type
+
+
 def is_open(data_type: DataType) -> bool:
     """Whether no value has told yet what it, or what its elements are (a column that only ever was ``[]``)."""
     while data_type.element is not None:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.access_paths import CLOSED_PATHS, checked_paths
-from cratepy.model.names import DEFAULT_SEARCH_PATH
+from cratepy.model.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.schema import SettingValue
 from cratepy.model.session_settings import DEFINITIONS, READ_ONLY_SILENT, SETTINGS, SILENT_SETTINGS, UNENFORCED
 
@@ -246,7 +246,7 @@ def _path_items(text: str) -> list[str]:
 
 def _path_word(name: str) -> str:
     """The name so that it is read back as one."""
-    return '"' + name.replace('"', '""') + '"' if "," in name or '"' in name or name != name.strip() else name
+    return quoted_name(name) if "," in name or '"' in name or name != name.strip() else name
 
 
 def _search_path(text: str | None) -> tuple[str, ...]:

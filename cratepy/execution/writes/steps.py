@@ -28,7 +28,6 @@ from cratepy.execution.writes.values import at_rest, by_row, column_of_raw_value
 from cratepy.functions.casts import plain_text
 from cratepy.functions.evaluate import subexpressions, value_of
 from cratepy.functions.json_documents import document_of
-from cratepy.functions.tables import innermost
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow
 from cratepy.model.expressions import Column, Expression, Literal, SubqueryValue
@@ -36,7 +35,7 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.subcolumns import split_path
-from cratepy.model.types import BOOLEAN, JSON, DataType
+from cratepy.model.types import BOOLEAN, JSON, DataType, innermost
 from cratepy.model.utf8 import bad_texts, mended
 from cratepy.storage.text.fields import refused_rows
 

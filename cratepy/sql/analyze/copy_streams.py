@@ -38,7 +38,7 @@ def copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopySt
         return CopyStreamPlan(statement=node.query, is_from_client=False, format=copy_format)
     if not node.is_from_client:
         columns = "*" if node.columns is None else ", ".join(map(quoted_name, node.columns))
-        text = f"SELECT {columns} FROM {'.'.join(map(quoted_name, node.name))}"
+        text = f"SELECT {columns} FROM {quoted_name(*node.name)}"
         return CopyStreamPlan(statement=text, is_from_client=False, format=copy_format)
     table = context.catalog.table(node.name, "INSERT")
     if node.columns is None:
@@ -53,7 +53,7 @@ def copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopySt
     written = ", ".join(map(quoted_name, names))
     parameters = ", ".join(f"${number}" for number in range(1, len(names) + 1))
     return CopyStreamPlan(
-        statement=f"INSERT INTO {quoted_name(table.name.schema)}.{quoted_name(table.name.name)} ({written}){overriding} VALUES ({parameters})",
+        statement=f"INSERT INTO {quoted_name(table.name.schema, table.name.name)} ({written}){overriding} VALUES ({parameters})",
         is_from_client=True,
         format=copy_format,
         columns=names,

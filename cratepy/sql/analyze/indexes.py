@@ -14,19 +14,11 @@ from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.catalog import DEFAULT_ANALYZER
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.search import AnalyzerDefinition, IndexDefinition, part_path
-from cratepy.model.types import DataType
+from cratepy.model.types import DataType, innermost
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.settings import constant
 from cratepy.sql.parse import statement_tree, tree
-
-
-def innermost(kind: DataType) -> DataType:
-    """The type of what arrays hold in the end."""
-    while kind.kind == "array":
-        assert kind.element is not None
-        kind = kind.element
-    return kind
 
 
 def column_index(context: Context, written: statement_tree.ColumnDef, kind: DataType) -> tuple[str, str | None]:

@@ -34,10 +34,9 @@ from cratepy.model.relations import (
 )
 from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.search import IndexedSource, part_path
-from cratepy.model.types import BOOLEAN, DOUBLE, GEO_SHAPE, TEXT, DataType
+from cratepy.model.types import BOOLEAN, DOUBLE, GEO_SHAPE, TEXT, DataType, innermost
 from cratepy.records import dataclass
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, compare, negated
-from cratepy.sql.analyze.indexes import innermost
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.scope import DerivedSource, Scope, Source, TableSource, as_outer, is_called, with_match
 from cratepy.sql.analyze.settings import constant

@@ -222,8 +222,6 @@ def _having(clauses: Clauses, select: tree.Select, windows: dict[str, tree.Windo
     )
     clauses.having = a.condition(select.having)
     _collect(clauses, a)
-    if a.has_aggregate and not clauses.is_grouped and not clauses.has_aggregate:
-        clauses.is_grouped = True
     clauses.is_grouped = clauses.is_grouped or a.has_aggregate
     if not clauses.is_grouped:
         raise SQLParseError("HAVING clause can only be used in GROUP BY or global aggregate queries")

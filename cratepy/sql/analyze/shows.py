@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from cratepy.errors import OperationOnInaccessibleRelation
 from cratepy.model.expressions import Literal
-from cratepy.model.names import SYSTEM_SCHEMAS
+from cratepy.model.names import SYSTEM_SCHEMAS, quoted_name
 from cratepy.model.plan import ShowPlan
 from cratepy.model.relations import OutputColumn, Values
 from cratepy.model.schema import ColumnDefinition, SettingValue, TableDefinition
@@ -102,13 +102,9 @@ def _create_table(context: Context, node: statement_tree.ShowStatement) -> Analy
     return AnalyzedQuery(relation=values, columns=(column,))
 
 
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
-
-
 def _quoted_key(table: TableDefinition, name: str) -> str:
     """A column of the key, or a part of one, as SQL."""
-    return _quoted(name) if table.column(name) is not None else _quoted_path(name)
+    return quoted_name(name) if table.column(name) is not None else _quoted_path(name)
 
 
 def create_table_text(table: TableDefinition) -> str:
@@ -119,7 +115,7 @@ def create_table_text(table: TableDefinition) -> str:
         rules[path] = rules.get(path, "") + " NOT NULL"
     elements = [_column_text(column, part_indexes, rules) for column in table.columns]
     if table.primary_key:
-        name = f"CONSTRAINT {_quoted(table.primary_key_name)} " if table.primary_key_name else ""
+        name = f"CONSTRAINT {quoted_name(table.primary_key_name)} " if table.primary_key_name else ""
         elements.append(f"{name}PRIMARY KEY ({', '.join(_quoted_key(table, column) for column in table.primary_key)})")
     elements += [_index_text(index) for index in table.indexes if index.name not in part_indexes]
     elements += [f"CONSTRAINT {check.name} CHECK({check.sql})" for check in table.checks]
@@ -131,7 +127,7 @@ def create_table_text(table: TableDefinition) -> str:
         "number_of_replicas": table.replicas,
     }
     lines = ",\n".join(f"   {_setting_name(name)} = {_setting_text(settings[name])}" for name in sorted(settings))
-    name = f"{_quoted(table.name.schema)}.{_quoted(table.name.name)}"
+    name = quoted_name(table.name.schema, table.name.name)
     layout = f"{clustered} INTO {table.shards} SHARDS"
     if table.partitioned_by:
         layout += f"\nPARTITIONED BY ({', '.join(_quoted_key(table, column) for column in table.partitioned_by)})"
@@ -150,20 +146,20 @@ def _setting_text(value: SettingValue) -> str:
 
 def _index_text(index: IndexDefinition) -> str:
     columns = ", ".join(_quoted_path(column) for column in index.columns)
-    text = f"INDEX {_quoted(index.name)} USING {index.method.upper()} ({columns})"
+    text = f"INDEX {quoted_name(index.name)} USING {index.method.upper()} ({columns})"
     return text if index.analyzer is None else f"{text} WITH (\n      analyzer = '{index.analyzer}'\n   )"
 
 
 def _quoted_path(path: str) -> str:
     """``o['a']`` as ``"o"['a']``."""
     name, bracket, parts = path.partition("[")
-    return f"{_quoted(name)}{bracket}{parts}"
+    return f"{quoted_name(name)}{bracket}{parts}"
 
 
 def _column_text(
     column: ColumnDefinition, part_indexes: Mapping[str, IndexDefinition], rules: Mapping[str, str]
 ) -> str:
-    text = f"{_quoted(column.name)} {type_text(column.type, 1, column.name, part_indexes, rules)}"
+    text = f"{quoted_name(column.name)} {type_text(column.type, 1, column.name, part_indexes, rules)}"
     if column.default_sql is not None:
         text += f" DEFAULT {column.default_sql}"
     if column.generated_sql is not None:
@@ -205,7 +201,7 @@ def type_text(
             return text
         pad = "   " * (depth + 1)
         parts = ",\n".join(
-            f"{pad}{_quoted(field.name)} {_part_text(field, depth + 1, path, part_indexes, rules)}"
+            f"{pad}{quoted_name(field.name)} {_part_text(field, depth + 1, path, part_indexes, rules)}"
             for field in kind.fields
         )
         return f"{text} AS (\n{parts}\n{'   ' * depth})"

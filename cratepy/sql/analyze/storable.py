@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.functions.tables import innermost
 from cratepy.limits import ARRAY_DEPTH_MAX
-from cratepy.model.types import ANY_JSON, JSON_TEXT_KINDS, DataType
+from cratepy.model.types import ANY_JSON, JSON_TEXT_KINDS, DataType, innermost
 
 _NOT_STORED: Final = frozenset(
     {"interval", "time with time zone", "regclass", "regproc", "regtype", "oidvector", "record"}

@@ -11,7 +11,6 @@ from collections.abc import Callable
 
 from cratepy.errors import ColumnUnknown, RoleUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.functions.tables import innermost
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.names import SUPERUSER
 from cratepy.model.relations import (
@@ -28,7 +27,7 @@ from cratepy.model.relations import (
 )
 from cratepy.model.schema import TableDefinition, ViewDefinition
 from cratepy.model.table_blocks import check_blocks
-from cratepy.model.types import BIGINT
+from cratepy.model.types import BIGINT, innermost
 from cratepy.records import dataclass
 from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.catalog import CatalogView

@@ -11,7 +11,12 @@ from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.names import quoted_name
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.columns import parse_tables
-from cratepy.sql.parse.expressions import parse_expression, parse_list, parse_value, starts_query
+from cratepy.sql.parse.expressions import (
+    parse_expression,
+    parse_parenthesized_list,
+    parse_value,
+    starts_query,
+)
 from cratepy.sql.parse.queries import parse_from, parse_qualified_name, parse_query, parse_select_items, parse_with_head
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import Cursor
@@ -58,7 +63,7 @@ def parse_insert_tail(cursor: Cursor) -> tuple[statement_tree.OnConflict | None,
     conflict = None
     if cursor.take_words("on", "conflict"):
         constraint = cursor.name() if cursor.take_words("on", "constraint") else None
-        columns = _in_parentheses(cursor) if cursor.key == "(" and constraint is None else ()
+        columns = parse_parenthesized_list(cursor) if cursor.key == "(" and constraint is None else ()
         cursor.expect("do")
         if cursor.take("nothing"):
             conflict = statement_tree.OnConflict(columns, None, None, constraint)
@@ -177,9 +182,9 @@ def _merge_branch(cursor: Cursor) -> statement_tree.MergeBranch:
         action = "nothing"
     elif not is_matched:
         cursor.expect("insert")
-        columns = _in_parentheses(cursor) if cursor.key == "(" else ()
+        columns = parse_parenthesized_list(cursor) if cursor.key == "(" else ()
         cursor.expect("values")
-        values = _in_parentheses(cursor)
+        values = parse_parenthesized_list(cursor)
     elif cursor.take_words("update", "set"):
         columns, values = zip(*_assignments(cursor), strict=True)
     elif not cursor.take("delete"):
@@ -187,13 +192,6 @@ def _merge_branch(cursor: Cursor) -> statement_tree.MergeBranch:
     return statement_tree.MergeBranch(
         is_matched=is_matched, condition=condition, action=action, columns=columns, values=values
     )
-
-
-def _in_parentheses(cursor: Cursor) -> tuple[Node, ...]:
-    cursor.expect("(")
-    items = parse_list(cursor)
-    cursor.expect(")")
-    return items
 
 
 _CHANGES: Final[dict[str, Callable[[Cursor], statement_tree.ChangeNode]]] = {

@@ -76,8 +76,7 @@ def _copy_to(
     where = parse_expression(cursor) if cursor.take("where") else None
     cursor.expect("to")
     if not cursor.take("directory"):
-        while cursor.key != "":
-            cursor.advance()
+        cursor.skip_rest()
         return statement_tree.CopyOtherNode("Using COPY TO without specifying a DIRECTORY is not supported")
     directory = parse_expression(cursor)
     options = parse_settings(cursor) if cursor.take("with") else ()

@@ -443,6 +443,13 @@ def _closed_list(cursor: Cursor, closing: str) -> tuple[Node, ...]:
     return items
 
 
+def parse_parenthesized_list(cursor: Cursor) -> tuple[Node, ...]:
+    cursor.expect("(")
+    items = parse_list(cursor)
+    cursor.expect(")")
+    return items
+
+
 def parse_list(cursor: Cursor) -> tuple[Node, ...]:
     """Expressions separated by commas, at least one."""
     items = [_list_item(cursor)]

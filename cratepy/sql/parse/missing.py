@@ -40,8 +40,7 @@ def parse_missing(cursor: Cursor) -> Statement | None:
 
 def _altered(cursor: Cursor, kind: str) -> statement_tree.MissingObject:
     name = parse_qualified_name(cursor)
-    while cursor.key != "":
-        cursor.advance()
+    cursor.skip_rest()
     return statement_tree.MissingObject(kind=kind, name=name, tag="ALTER")
 
 

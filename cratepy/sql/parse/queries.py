@@ -6,7 +6,14 @@ from typing import Final
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.sql.parse import tree
-from cratepy.sql.parse.expressions import holds_query, parse_expression, parse_list, parse_value, starts_query
+from cratepy.sql.parse.expressions import (
+    holds_query,
+    parse_expression,
+    parse_list,
+    parse_parenthesized_list,
+    parse_value,
+    starts_query,
+)
 from cratepy.sql.parse.functions import parse_sort_items, parse_window
 from cratepy.sql.parse.tokens import QUOTED, Cursor
 from cratepy.sql.parse.tree import Node, Query, QueryBody, SelectItem, TableNode
@@ -144,22 +151,15 @@ def _query_term(cursor: Cursor) -> QueryBody:
 
 def parse_values(cursor: Cursor) -> tree.ValuesNode:
     """Rows in parentheses; VALUES is behind the cursor."""
-    rows = [_row(cursor)]
+    rows = [parse_parenthesized_list(cursor)]
     while cursor.take(","):
-        rows.append(_row(cursor))
+        rows.append(parse_parenthesized_list(cursor))
     return tree.ValuesNode(tuple(rows))
-
-
-def _row(cursor: Cursor) -> tuple[Node, ...]:
-    cursor.expect("(")
-    row = parse_list(cursor)
-    cursor.expect(")")
-    return row
 
 
 def _select(cursor: Cursor) -> tree.Select:
     cursor.advance()
-    distinct_on = _row(cursor) if cursor.take_words("distinct", "on") else ()
+    distinct_on = parse_parenthesized_list(cursor) if cursor.take_words("distinct", "on") else ()
     is_distinct = not distinct_on and cursor.take("distinct")
     if not is_distinct:
         cursor.take("all")

@@ -21,7 +21,7 @@ def parse_sequence_clauses(cursor: Cursor) -> SequenceClauses:
         if cursor.key in ("start", "increment", "minvalue", "maxvalue"):
             name = cursor.advance()
             _ = cursor.take("with") or cursor.take("by")
-            given[name] = _number(cursor)
+            given[name] = cursor.signed_integer()
         elif cursor.take("as"):
             given["type"] = parse_type(cursor)
         elif cursor.take("cache"):
@@ -30,10 +30,6 @@ def parse_sequence_clauses(cursor: Cursor) -> SequenceClauses:
             raise UnsupportedFeature("CYCLE is not supported: the numbers of a sequence are unique")
         elif not any(cursor.take_words("no", word) for word in ("minvalue", "maxvalue", "cycle")):
             return SequenceClauses(**given)
-
-
-def _number(cursor: Cursor) -> int:
-    return -cursor.integer() if cursor.take("-") else cursor.integer()
 
 
 def parse_create_sequence(cursor: Cursor) -> Statement:
@@ -50,5 +46,5 @@ def parse_alter_sequence(cursor: Cursor) -> Statement:
         return NoOperation("ALTER", notice="the statement does nothing: a sequence stays until it is dropped by name")
     if not cursor.take("restart"):
         raise UnsupportedFeature("ALTER SEQUENCE supports RESTART only")
-    start = _number(cursor) if cursor.take("with") or cursor.key else None
+    start = cursor.signed_integer() if cursor.take("with") or cursor.key else None
     return SequenceNode(action="restart", name=name, clauses=SequenceClauses(start=start), is_optional=is_optional)

@@ -221,7 +221,7 @@ def parse_fetch(cursor: Cursor) -> Statement:
 def _direction(cursor: Cursor) -> tuple[str, int | None]:
     key = cursor.key
     if key == NUMBER or (key == "-" and cursor.peek() == NUMBER):
-        count = _signed(cursor)
+        count = cursor.signed_integer()
         return ("forward", count) if count >= 0 else ("backward", -count)
     if key == "all":
         cursor.advance()
@@ -230,18 +230,13 @@ def _direction(cursor: Cursor) -> tuple[str, int | None]:
         return cursor.advance(), 1
     if key in ("absolute", "relative") and cursor.peek() in (NUMBER, "-"):
         cursor.advance()
-        return key, _signed(cursor)
+        return key, cursor.signed_integer()
     if key in ("forward", "backward") and cursor.peek() != "":
         cursor.advance()
         if cursor.take("all"):
             return key, None
-        return key, _signed(cursor) if cursor.key in (NUMBER, "-") else 1
+        return key, cursor.signed_integer() if cursor.key in (NUMBER, "-") else 1
     return "next", 1
-
-
-def _signed(cursor: Cursor) -> int:
-    is_negative = cursor.take("-")
-    return -cursor.integer() if is_negative else cursor.integer()
 
 
 def parse_close(cursor: Cursor) -> Statement:

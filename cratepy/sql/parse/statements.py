@@ -133,8 +133,7 @@ def _refused(cursor: Cursor, start: int) -> Statement:
         return needless
     for words in _UNSUPPORTED:
         if all((cursor.peek(i) if i else cursor.key) == word for i, word in enumerate(words)):
-            while cursor.key != "":
-                cursor.advance()
+            cursor.skip_rest()
             return statement_tree.CopyOtherNode(f"{' '.join(words).upper()} is not supported")
     cursor.advance()
     raise cursor.error()

@@ -159,6 +159,9 @@ class Cursor:
             raise self.error("expecting INTEGER_VALUE")
         return int(self.advance())
 
+    def signed_integer(self) -> int:
+        return -self.integer() if self.take("-") else self.integer()
+
     def snippet(self, start: int, end_index: int) -> str:
         """The source from a position to just before a token."""
         end = self._starts[end_index] if end_index < len(self._starts) else self.end
