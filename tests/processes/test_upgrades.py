@@ -3,7 +3,7 @@
 ``nodes_1`` is a single node of format 1; ``nodes_2`` are three nodes whose logs and manifests know primary terms and names of
 writes; of ``nodes_3`` the primary of table ``t`` has flushed five rows that were in flight: its replica lacks them, and its manifest has a
 ``local_checkpoint`` lower than ``max_seq_no``. ``nodes_4`` is a single node with a resized and published table, retention, sequences and
-PostgreSQL's types. All were killed.
+PostgreSQL's types; ``nodes_5`` is one with a disabled subscription, and its repository. All were killed.
 """
 
 from __future__ import annotations
@@ -99,3 +99,17 @@ def test_resized_tables_publications_and_sequences_are_all_there(tmp_path: Path)
         assert node.sql("SELECT nextval('s'), nextval('t_id_seq')")["rows"] == [[38, 43]]
         assert node.sql("SELECT count(*), obj_description('t'::regclass) FROM parts")["rows"] == [[2, "all new types"]]
         assert "retention.period" in node.sql("SHOW CREATE TABLE parts")["rows"][0][0]
+
+
+def test_a_repository_is_restored_from_and_a_subscription_is_kept(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_5.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'repos'}")
+    with cluster:
+        wait_until_green(node)
+        node.sql("RESTORE SNAPSHOT r.first TABLE t WITH (wait_for_completion = true)")
+        node.sql("REFRESH TABLE t, mirrored")
+        assert node.sql("SELECT * FROM t ORDER BY id")["rows"] == [[1, 1], [3, 2]]
+        assert node.sql("SELECT subname, subenabled FROM pg_subscription")["rows"] == [["s", False]]
+        assert node.sql("SELECT id FROM mirrored ORDER BY id")["rows"] == [[1], [2]]
