@@ -29,7 +29,7 @@ from cratepy.cluster.copies import (
     without_stale,
 )
 from cratepy.cluster.deciders import Deciders
-from cratepy.cluster.full_disks import forget_former_members
+from cratepy.cluster.full_disks import forget_former_members, release_moved
 from cratepy.errors import VersionConflict
 from cratepy.model.commands import CopyStale, StartedCopy
 from cratepy.model.schema import TableDefinition
@@ -133,7 +133,7 @@ def change_nodes(state: ClusterState, nodes: Mapping[str, NodeInfo], avoided: Co
         routing = tuple(_without_nodes(routing, gone, fresh) for routing in table.routing)
         tables[uuid] = replace(table, routing=routing) if _differs(routing, table.routing) else table
     ordered = {node_id: nodes[node_id] for node_id in sorted(nodes)}
-    return reroute(forget_former_members(replace(state, nodes=ordered, tables=tables)), avoided)
+    return release_moved(state, reroute(forget_former_members(replace(state, nodes=ordered, tables=tables)), avoided))
 
 
 def _without_nodes(routing: ShardRouting, gone: set[str], fresh: set[str]) -> ShardRouting:

@@ -94,6 +94,10 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
 
     ``avoided``: nodes that get no new shard as long as there are others, because the master does not hear of them.
     """
+    return full_disks.release_moved(state, _changed_by(state, command, avoided))
+
+
+def _changed_by(state: ClusterState, command: Command, avoided: Collection[str]) -> ClusterState:
     match command:
         case CreateTable():
             return publish_new_tables(table_commands.create_table(state, command, avoided))

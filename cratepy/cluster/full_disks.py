@@ -6,6 +6,7 @@ them (:mod:`cratepy.cluster.balance`); here is the last resort, the block ``bloc
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -26,13 +27,27 @@ def note_disk(state: ClusterState, node_id: str, level: str) -> ClusterState:
     others = {known: at for known, at in state.full_disks.items() if known != node_id}
     disks = dict(sorted({**others, node_id: level}.items())) if level else others
     state = replace(state, full_disks=disks)
-    return _with_blocks(state, node_id) if level == _FLOOD else _without_blocks(state)
+    return _with_blocks(state, node_id) if level == _FLOOD else _without_blocks(state, state.tables)
 
 
 def forget_former_members(state: ClusterState) -> ClusterState:
     """The disks of nodes that have left block nothing any more. If such a node comes back, it says how full its disk is by then."""
     disks = {node_id: level for node_id, level in state.full_disks.items() if node_id in state.nodes}
-    return state if len(disks) == len(state.full_disks) else _without_blocks(replace(state, full_disks=disks))
+    if len(disks) == len(state.full_disks):
+        return state
+    return _without_blocks(replace(state, full_disks=disks), state.tables)
+
+
+def release_moved(before: ClusterState, after: ClusterState) -> ClusterState:
+    """Tables whose last copy has left the full disks between the two states take rows again."""
+    if not after.full_disks or after.tables is before.tables:
+        return after
+    moved = [
+        uuid
+        for uuid, table in after.tables.items()
+        if _is_blocked(table) and uuid in before.tables and _lacks_room(before, before.tables[uuid])
+    ]
+    return _without_blocks(after, moved)
 
 
 def _with_blocks(state: ClusterState, node_id: str) -> ClusterState:
@@ -45,18 +60,19 @@ def _with_blocks(state: ClusterState, node_id: str) -> ClusterState:
     return replace(state, tables={**state.tables, **blocked}) if blocked else state
 
 
-def _without_blocks(state: ClusterState) -> ClusterState:
-    """Tables take rows again when there is room on all their nodes, not as soon as a few bytes are free.
-
-    All are looked at: the copies on a disk that was full may be elsewhere by now.
-    """
-    full = {node_id for node_id, level in state.full_disks.items() if level in ("high", _FLOOD)}
+def _without_blocks(state: ClusterState, uuids: Iterable[str]) -> ClusterState:
+    """These tables take rows again if there is room on all their nodes."""
     released = {
         uuid: _changed(table, {k: v for k, v in table.definition.settings.items() if k != _BLOCK})
-        for uuid, table in state.tables.items()
-        if _is_blocked(table) and full.isdisjoint(_nodes_of(table))
+        for uuid in uuids
+        if _is_blocked(table := state.tables[uuid]) and not _lacks_room(state, table)
     }
     return replace(state, tables={**state.tables, **released}) if released else state
+
+
+def _lacks_room(state: ClusterState, table: TableState) -> bool:
+    """A few free bytes are no room: a disk has to be below the high watermark."""
+    return any(state.full_disks.get(node_id) in ("high", _FLOOD) for node_id in _nodes_of(table))
 
 
 def _is_blocked(table: TableState) -> bool:

@@ -15,18 +15,23 @@ from cratepy.model.schema import TableDefinition
 
 _READS: Final = frozenset({"READ", "COPY TO", "REFRESH", "OPTIMIZE"})
 _WRITES: Final = frozenset({"INSERT", "UPDATE", "DELETE"})
-#: ``ALTER BLOCKS`` is an ALTER that names blocks only: the way back out.
-_ALTERS: Final = frozenset({"ALTER", "ALTER RENAME", "ALTER BLOCKS"})
+#: ``ALTER BLOCKS`` is an ALTER that names blocks only: the way back out. ``ALTER ALLOCATION`` says only how many copies there are, and where.
+_ALTERS: Final = frozenset({"ALTER", "ALTER RENAME", "ALTER BLOCKS", "ALTER ALLOCATION"})
 #: A closed table can be opened, altered and dropped (CrateDB has it opened before it can be dropped).
 _REFUSED_WHEN_CLOSED: Final = _READS | _WRITES
 _ALLOWED_WHEN_SUBSCRIBED: Final = _READS | {"ALTER BLOCKS"}
 _ALLOWED: Final = {
     "blocks.read_only": _READS | {"ALTER BLOCKS"},
-    "blocks.read_only_allow_delete": _READS | {"DELETE", "DROP", "ALTER BLOCKS"},
+    "blocks.read_only_allow_delete": _READS | {"DELETE", "DROP", "ALTER BLOCKS", "ALTER ALLOCATION"},
     "blocks.read": _WRITES | _ALTERS | {"DROP", "REFRESH", "OPTIMIZE"},
     "blocks.write": _READS | _ALTERS,
     "blocks.metadata": _READS - {"COPY TO"} | _WRITES | {"ALTER BLOCKS"},
 }
+
+
+def spoken(operation: str) -> str:
+    """What errors call the operation: CrateDB has no word for changes of allocation."""
+    return operation.removesuffix(" ALLOCATION")
 
 
 def check_blocks(definition: TableDefinition, operation: str) -> None:
@@ -40,6 +45,7 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
         return
     for name, allowed in _ALLOWED.items():
         if settings.get(name) is True and operation not in allowed:
+            operation = spoken(operation)
             if definition.partition is not None:
                 raise PartitionBlocked(
                     f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: [{name}] is set'

@@ -120,6 +120,16 @@ def test_tables_take_rows_again_when_the_full_disk_is_another_tables_or_gone() -
     assert not _is_blocked(with_nodes(state, node("c")))
 
 
+def test_a_table_takes_rows_again_as_soon_as_it_has_left_the_full_disk():
+    state = next_version(apply(_table(TWO), DiskFilled("a", "flood_stage")))
+    moving = _reroute(state, "move", "a", target="b")
+    assert _is_blocked(moving)
+    moved = _settled(moving)
+    assert _homes(moved) == [("b", "started")]
+    assert moved.full_disks == {"a": "flood_stage"}
+    assert not _is_blocked(moved)
+
+
 def test_a_primary_that_is_cancelled_counts_until_its_node_knows() -> None:
     before = _table(TWO, 1)
     old, replica = before.tables["uuid-t"].routing[0].copies

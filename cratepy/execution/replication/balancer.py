@@ -1,7 +1,7 @@
 """The master's hand in balance: begins the moves that :mod:`cratepy.cluster.balance` finds, a few at a time.
 
 In: committed states, on the node that is master. Out: ``MoveCopies``. A move that does not succeed is tried again a bounded number of times, until the
-nodes of the cluster change.
+nodes of the cluster or the room on their disks change.
 """
 
 from __future__ import annotations
@@ -33,9 +33,10 @@ class Balancer:
     def __init__(self, *, cluster: ClusterService, workers: Workers) -> None:
         self._cluster = cluster
         self._workers = workers
-        #: How often each move was begun since the nodes have changed.
+        #: How often each move was begun without success.
         self._begun: Counter[tuple[str, int, str]] = Counter()
         self._nodes: Mapping[str, NodeInfo] = {}
+        self._full_disks: Mapping[str, str] = {}
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -47,9 +48,11 @@ class Balancer:
                 await self._balance(state)
 
     async def _balance(self, state: ClusterState) -> None:
-        if state.nodes != self._nodes:
+        if (state.nodes, state.full_disks) != (self._nodes, self._full_disks):
             self._begun.clear()
-            self._nodes = state.nodes
+            self._nodes, self._full_disks = state.nodes, state.full_disks
+        for key in [key for key in self._begun if _is_over(state, *key)]:
+            del self._begun[key]
         moves = await self._workers.compute(next_moves, state, self._is_hopeless)
         if not moves:
             return
@@ -64,3 +67,11 @@ class Balancer:
 
     def _is_hopeless(self, move: CopyMove) -> bool:
         return self._begun[move.table_uuid, move.shard, move.node_id] >= limits.ALLOCATION_RETRIES_MAX
+
+
+def _is_over(state: ClusterState, table_uuid: str, shard: int, node_id: str) -> bool:
+    """Whether the shard has arrived on the node, or is no more."""
+    table = state.tables.get(table_uuid)
+    return table is None or any(
+        copy.node_id == node_id and copy.state == "started" for copy in table.routing[shard].copies
+    )

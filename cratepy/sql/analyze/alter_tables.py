@@ -5,6 +5,8 @@ In: an AlterTableNode. Out: the command for the master.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from cratepy.errors import OperationOnInaccessibleRelation, SQLParseError, UnsupportedFeature
@@ -55,9 +57,8 @@ def alter_table(
             raise UnsupportedFeature("Renaming a single partition is not supported")
         return _rename(context, node)
     names = [name for name, _ in node.settings] if node.action == "set" else node.names
-    is_of_blocks = node.action in ("set", "reset") and all(name.startswith("blocks.") for name in names)
     table = context.catalog.table(
-        node.name, "ALTER BLOCKS" if is_of_blocks else "ALTER", is_local=node.action in ("set", "reset", "reroute")
+        node.name, _operation(node.action, names), is_local=node.action in ("set", "reset", "reroute")
     )
     partition = partition_uuid(context, table, node.partition) if node.partition else ""
     if partition and node.action not in ("set", "reset", "open", "close", "reroute"):
@@ -140,6 +141,16 @@ def _reroute(
         accepts_data_loss=boolean_value(values.get("accept_data_loss", False)),
         allows_primary=boolean_value(values.get("allow_primary", False)),
     )
+
+
+def _operation(action: str, settings: Sequence[str]) -> str:
+    """What the blocks of a table call this ALTER."""
+    if action not in ("set", "reset"):
+        return "ALTER ALLOCATION" if action == "reroute" else "ALTER"
+    if all(name.startswith("blocks.") for name in settings):
+        return "ALTER BLOCKS"
+    is_of_copies = all(name == "number_of_replicas" or name.startswith("routing.") for name in settings)
+    return "ALTER ALLOCATION" if is_of_copies else "ALTER"
 
 
 def _rename(context: Context, node: statement_tree.AlterTableNode) -> Command:

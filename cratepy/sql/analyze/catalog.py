@@ -25,7 +25,7 @@ from cratepy.model.search import AnalyzerDefinition
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import SystemColumns, system_tables
-from cratepy.model.table_blocks import check_blocks, check_replication
+from cratepy.model.table_blocks import check_blocks, check_replication, spoken
 from cratepy.model.temporary import PG_TEMP, is_temporary
 from cratepy.sql.analyze.similar import similar_names
 
@@ -164,7 +164,7 @@ class CatalogView:
         found = self.relation(parts, permission=_PERMISSIONS.get(operation, "DDL"))
         if not isinstance(found, TableDefinition):
             raise OperationOnInaccessibleRelation(
-                f'The relation "{found.name}" doesn\'t support or allow {operation} operations'
+                f'The relation "{found.name}" doesn\'t support or allow {spoken(operation)} operations'
             )
         check_blocks(found, operation)
         if not is_local:

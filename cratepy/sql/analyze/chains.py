@@ -36,7 +36,8 @@ def chain(context: Context, node: WithNode | MergeNode, parameters: int) -> tupl
         else:
             built.add(item.change)
             built.name_rows(item.name, item.columns)
-            built.changed.add(context.catalog.table(item.change.name, "INSERT").uuid)
+            operation = _TAGS[type(item.change)].split()[0]
+            built.changed.add(context.catalog.table(item.change.name, operation).uuid)
     last = node.statement
     deletes = [place for place, step in enumerate(built.steps) if isinstance(step, AnalyzedDelete) and step.returning]
     if deletes and (deletes[0] < len(built.steps) - 1 or isinstance(last, InsertNode | UpdateNode | MergeNode)):

@@ -99,6 +99,18 @@ def test_a_block_refuses_some_operations_and_can_be_taken_away(block: str, refus
             analysis(statement, state)
 
 
+@pytest.mark.parametrize("statement", [
+    "alter table t set (number_of_replicas = 0)",
+    "alter table t set (\"routing.allocation.exclude._name\" = 'a')",
+    "with gone as (delete from t returning id) select count(*) from gone",
+])  # fmt: skip
+def test_what_frees_space_is_allowed_on_a_full_disk(statement):
+    analysis(statement, _with_setting("blocks.read_only_allow_delete"))
+    assert f"{'ALTER' if 'alter' in statement else 'DELETE'} operations" in error_of(
+        statement, _with_setting("blocks.read_only")
+    )
+
+
 def test_a_table_that_is_not_to_be_read_is_read_nowhere() -> None:
     state = _with_setting("blocks.read")
     for statement in ("insert into t (id) select id from t", "select 1 where exists (select 1 from t)"):
