@@ -7,6 +7,7 @@ that is found out when it happens, in the order that the plan gives.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import random
 import shutil
 import signal
@@ -244,10 +245,11 @@ def replicated(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
 
 
 def set_replicas(cluster: Cluster | Network, table: str, replicas: int) -> None:
-    """As soon as there is a master to do it."""
+    """As soon as there is a master to do it. The nodes are asked in turn: one that is cut off answers reads, but reaches no master."""
+    nodes = itertools.cycle(cluster.nodes)
     for _ in polls(RECOVERY_TIMEOUT_S, interval_s=0.2):
         with contextlib.suppress(SqlError, OSError):
-            first_ready(cluster).sql(f"ALTER TABLE {table} SET (number_of_replicas = {replicas})", timeout_s=30)
+            next(nodes).sql(f"ALTER TABLE {table} SET (number_of_replicas = {replicas})", timeout_s=30)
             return
     raise AssertionError(f"the number of replicas of {table} cannot be changed")
 
