@@ -73,8 +73,11 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-clients: $(COMPILED) .drivers/clients/.installed  ## ORMs, data frames, dbt and Node's drivers against three nodes (needs npm)
+clients: $(COMPILED) .drivers/postgresql.jar .drivers/go-drivers .drivers/clients/.installed  ## drivers, ORMs, data frames and dbt against three nodes (needs mvn, npm and go)
 	@$(BIN)/python -m pytest tests/clients $(ARGS)
+
+.drivers/go-drivers: $(wildcard tests/clients/drivers/go/*)
+	@cd tests/clients/drivers/go && go build -o $(CURDIR)/$@ .
 
 .drivers/clients/.installed: tests/clients/requirements.txt
 	@$(PYTHON) -m venv $(@D)

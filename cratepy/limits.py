@@ -669,3 +669,14 @@ SEQUENCE_RANGE_MAX: Final = 65_536
 SEQUENCE_RANGE_SHARE: Final = 256
 #: Reservations in a row that other nodes were quicker with.
 SEQUENCE_CONFLICTS_MAX: Final = 100
+
+# --- what users define -----------------------------------------------------------------------------------------------
+
+#: Types, functions, servers, user mappings and foreign tables together: they are in the cluster state.
+CATALOG_OBJECTS_MAX: Final = 10_000
+#: Labels of an enum, and bytes of one (PostgreSQL's): every plan that reads a column carries them.
+ENUM_LABELS_MAX: Final = 1_000
+ENUM_LABEL_BYTES_MAX: Final = 63
+#: Attributes of a composite type with those of the types in it, and types in types: each level doubles the quotes of a value.
+COMPOSITE_ATTRIBUTES_MAX: Final = 1_600
+COMPOSITE_DEPTH_MAX: Final = 6

@@ -12,6 +12,7 @@ from typing import Final, TypeVar, assert_never
 import msgspec
 
 from cratepy.cluster import allocation, full_disks, rerouting, resizes, restores, roles, snapshots, table_commands
+from cratepy.cluster.catalog_objects import drop_objects, put_objects
 from cratepy.cluster.publications import change_publications, publish_new_tables
 from cratepy.cluster.sequences import change_sequences
 from cratepy.cluster.subscriptions import change_subscriptions
@@ -50,6 +51,7 @@ from cratepy.model.commands import (
     CreateView,
     DiskFilled,
     DropAnalyzer,
+    DropObjects,
     DropPartitions,
     DropPublication,
     DropRepository,
@@ -64,6 +66,7 @@ from cratepy.model.commands import (
     EndSnapshot,
     GrantRoles,
     MoveCopies,
+    PutObjects,
     PutRepository,
     RenameTable,
     ReportMirrors,
@@ -168,6 +171,10 @@ def _changed_by(state: ClusterState, command: Command, avoided: Collection[str])
             return publish_new_tables(change_subscriptions(state, command, avoided))
         case CreateSequence() | DropSequences() | ReserveNumbers() | SetCounter():
             return change_sequences(state, command)
+        case PutObjects():
+            return put_objects(state, command.objects, command.if_exists)
+        case DropObjects():
+            return drop_objects(state, command.objects)
         case DiskFilled(node_id, level):
             noted = full_disks.note_disk(state, node_id, level)
             # There may be room now for copies that no node could have.
@@ -253,17 +260,18 @@ def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> Clu
     tables = {uuid for uuid, table in state.tables.items() if table.definition.name.schema == name}
     views = {key for key, view in state.views.items() if view.name.schema == name}
     sequences = tuple(key for key, sequence in state.sequences.items() if sequence.name.schema == name)
-    if name not in state.schemas and not (tables or views or sequences):
+    objects = [known for known in state.objects.values() if known.name.schema == name]
+    if name not in state.schemas and not (tables or views or sequences or objects):
         if command.if_exists:
             return state
         raise SchemaUnknown(f"Schema '{name}' unknown")
-    if (tables or views or sequences) and not command.cascade:
+    if (tables or views or sequences or objects) and not command.cascade:
         raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
     for uuid in sorted(tables):
         check_replication(state.tables[uuid].definition, "DROP")
     state = change_sequences(state, DropSequences(keys=sequences, cascade=True))
     return replace(
-        _without_views(table_commands.without_tables(state, tables), views),
+        drop_objects(_without_views(table_commands.without_tables(state, tables), views), objects),
         schemas=tuple(known for known in state.schemas if known != name),
     )
 

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from cratepy.model.catalog_objects import CatalogObject
 from cratepy.model.publications import Publication, Subscription
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import Role
@@ -74,6 +75,8 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removed_publications: tuple[str, ...] = ()
     subscriptions: dict[str, Subscription] = {}
     removed_subscriptions: tuple[str, ...] = ()
+    objects: dict[str, CatalogObject] = {}
+    removed_objects: tuple[str, ...] = ()
     sequences: dict[str, SequenceDefinition] = {}
     removed_sequences: tuple[str, ...] = ()
     counters: dict[str, Counter] = {}
@@ -132,6 +135,8 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         removed_publications=_removed(old.publications, new.publications),
         subscriptions=_changed(old.subscriptions, new.subscriptions),
         removed_subscriptions=_removed(old.subscriptions, new.subscriptions),
+        objects=_changed(old.objects, new.objects),
+        removed_objects=_removed(old.objects, new.objects),
         sequences=_changed(old.sequences, new.sequences),
         removed_sequences=_removed(old.sequences, new.sequences),
         counters=_changed(old.counters, new.counters),
@@ -167,6 +172,7 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         restores=_patched(old.restores, change.restores, change.removed_restores),
         publications=_patched(old.publications, change.publications, change.removed_publications),
         subscriptions=_patched(old.subscriptions, change.subscriptions, change.removed_subscriptions),
+        objects=_patched(old.objects, change.objects, change.removed_objects),
         sequences=_patched(old.sequences, change.sequences, change.removed_sequences),
         counters=_patched(old.counters, change.counters, change.removed_counters),
         next_oid=change.next_oid,

@@ -12,6 +12,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster import allocation, table_commands
+from cratepy.cluster.catalog_objects import put_objects
 from cratepy.cluster.snapshots import known_repository, remembered
 from cratepy.errors import PartitionAlreadyExists, RelationAlreadyExists, RestoreIncompatible
 from cratepy.model.commands import BeginRestore, RestoredTable
@@ -38,6 +39,7 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         oid = state.next_oid if known is None else known.oid
         next_oid = max(state.next_oid, oid + 1)
         state = replace(state, views={**state.views, str(view.name): replace(view, oid=oid)}, next_oid=next_oid)
+    state = put_objects(state, command.objects, "replace")
     if not restore.entries:
         restore = replace(restore, state="SUCCESS")
     return replace(

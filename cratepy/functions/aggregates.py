@@ -14,12 +14,12 @@ from typing import Final
 
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
 from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, DECIMAL256_DIGITS_MAX, decimal_name
-from cratepy.model.types import ORDERED_AS_TEXT, DataType, decimal_digits
+from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, decimal_digits
 
 _INTEGERS: Final = ("byte", "smallint", "integer", "bigint")
 _PRIMITIVES: Final = (
     "byte", "boolean", "char", "text", "ip", "double", "real", "smallint", "integer", "interval", "bigint",
-    "timestamptz", "timestamp", "date", "numeric", "uuid", "time",
+    "timestamptz", "timestamp", "date", "numeric", "uuid", "time", "C",
 )  # fmt: skip
 _MEASURED: Final = ("double", "real", "byte", "smallint", "integer", "bigint", "timestamptz")
 #: What the engine's own min and max order as SQL does.
@@ -28,7 +28,7 @@ NATIVE_ORDER: Final = frozenset(
     | {"timestamp with time zone", "timestamp without time zone", "double precision", "real"}
 )
 #: What the engine tells apart as SQL does: it has addresses as texts, whose order is another one.
-NATIVE_EQUALITY: Final = NATIVE_ORDER | {"ip"}
+NATIVE_EQUALITY: Final = NATIVE_ORDER | {"ip"} | CONSTRUCTED_KINDS
 
 
 def _sum_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:

@@ -21,7 +21,7 @@ import pyarrow as pa
 from cratepy.functions.collectors import check_fraction, shown_item, topk_limit, wanted_fractions
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, to_arrow
-from cratepy.model.types import ORDERED_AS_TEXT, DataType
+from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType
 from cratepy.records import dataclass
 
 #: A function over one list array.
@@ -31,7 +31,7 @@ Constants = tuple[Any, ...]
 
 _NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision"})
 #: Kinds whose values are equal if their Arrow values are (of floats: if their bits are).
-_HASHED: Final = _NUMBERS | {"boolean", "text", "ip", *ORDERED_AS_TEXT, "numeric", "date"} | {
+_HASHED: Final = _NUMBERS | {"boolean", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "numeric", "date"} | {
     "timestamp with time zone", "timestamp without time zone"
 }  # fmt: skip
 

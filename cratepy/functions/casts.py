@@ -93,6 +93,10 @@ def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: boo
         # The blanks that fill up a character(n) are no part of its text.
         text = text.rstrip(" ") if source.kind == "character" else text
         return fitted_text(text, target, is_implicit=is_implicit)
+    if target.named is not None:
+        from cratepy.functions.constructed import constructed_value  # whose parts are cast here
+
+        return constructed_value(value, source, target, is_implicit=is_implicit)
     if kind in JSON_TEXT_KINDS:
         return _to_json(value, source, target)
     if source.kind == "jsonb" and kind not in _OBJECTS:
@@ -393,6 +397,7 @@ def _to_array(value: Any, source: DataType, target: DataType, *, is_implicit: bo
         return [convert(item, DataType("integer"), element, is_implicit=is_implicit) for item in value]
     if not isinstance(value, str):
         raise Unparsable(str(value))
+    value = parsing.without_array_bounds(value)
     if value.lstrip().startswith("["):
         items = _decoded(value)
         if not isinstance(items, list):

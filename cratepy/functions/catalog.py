@@ -11,7 +11,8 @@ from collections.abc import Callable
 from dataclasses import field
 from typing import Final
 
-from cratepy.errors import NothingDrawn, RelationUnknown, SchemaUnknown
+from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, SchemaUnknown
+from cratepy.functions.catalog_names import format_type, type_oid_of_name
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog_facts import CatalogFacts
 from cratepy.model.names import DEFAULT_SCHEMA, RelationName, quote_identifier
@@ -237,11 +238,44 @@ def _serial_sequence(context: StatementContext, table: str, column: str) -> str 
     return next((sequence.sql_name for sequence in owned if sequence.column == column), None)
 
 
-def _declaration(name: str, types: str, row: Callable[..., object]) -> Declaration:
+def _to_regtype(context: StatementContext, text: str) -> int | None:
+    *schema, name = name_parts(text.removesuffix("[]"))
+    types = (context.catalog or _NOTHING).types
+    found = (
+        kind
+        for place in schema[-1:] or context.search_path
+        for kind in types
+        if (kind.schema, kind.name) == (place, name)
+    )
+    return type_oid_of_name(text) or next((kind.oid + text.endswith("[]") for kind in found), None)
+
+
+def _regtype(context: StatementContext, text: str) -> int:
+    oid = int(text) if text.isdecimal() else _to_regtype(context, text)
+    if oid is None or oid >= 2**31:
+        raise ConversionError(f"Cannot cast `'{text}'` of type `text` to type `regtype`")
+    return oid
+
+
+def _format_type(context: StatementContext, oid: int | None, modifier: int | None = None) -> str | None:
+    for kind in (context.catalog or _NOTHING).types:
+        if oid in (kind.oid, kind.oid + 1):
+            name = quote_identifier(kind.name) + ("" if oid == kind.oid else "[]")
+            return name if _to_regtype(context, name) == oid else f"{quote_identifier(kind.schema)}.{name}"
+    return format_type(oid, modifier)
+
+
+def _is_type_visible(context: StatementContext, oid: int) -> bool:
+    types = (kind for kind in (context.catalog or _NOTHING).types if oid in (kind.oid, kind.oid + 1))
+    return all(_to_regtype(context, quote_identifier(kind.name)) == kind.oid for kind in types)
+
+
+def _declaration(name: str, types: str, row: Callable[..., object], *, takes_null: bool = False) -> Declaration:
     return Declaration(
         name=name,
         signatures=signatures(*types.split("; ")),
         row=row,
+        takes_null=takes_null,
         takes_context=True,
         is_deterministic=False,
         reads_catalog=True,
@@ -273,6 +307,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declaration("currval", "text -> bigint; regclass -> bigint", _current_value),
     _declaration("lastval", "-> bigint", _current_value),
     _declaration("pg_get_serial_sequence", "text,text -> text", _serial_sequence),
+    _declaration("to_regtype", "text -> regtype", _to_regtype),
+    _declaration("_regtype", "text -> regtype", _regtype),
+    _declaration("_regtype_text", "regtype -> text", _format_type),
+    _declaration("format_type", "integer,integer -> text", _format_type, takes_null=True),
+    _declaration("pg_type_is_visible", "integer -> boolean", _is_type_visible),
     _declaration("to_regclass", "text -> regclass", _to_regclass),
     _declaration("pg_table_is_visible", "integer -> boolean", _is_visible),
     _declaration("pg_get_constraintdef", "integer -> text; integer,boolean -> text", _constraint),
@@ -312,6 +351,7 @@ def facts_for(state: ClusterState, user: str) -> CatalogFacts:
         tuple(view for view in state.views.values() if access.sees(*_parts(view.name))),
         state.roles,
         tuple(sequence for sequence in state.all_sequences() if access.sees(*sequence.guarded_as)),
+        tuple(kind.named for kind in state.user_types() if kind.named),
     )
     _FACTS[:] = [(state, user, made)]
     return made

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.model.types import ORDERED_AS_TEXT, DataType
+from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, is_anonymous
 
 _NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"})
 _TEXTS: Final = frozenset({"text", "character"})
@@ -24,6 +24,7 @@ _FROM_TEXT: Final = (
         "boolean",
         "ip",
         *ORDERED_AS_TEXT,
+        *CONSTRUCTED_KINDS,
         "json",
         "jsonb",
         "object",
@@ -63,7 +64,7 @@ _EXPLICIT: Final[dict[str, frozenset[str]]] = {
     "object": _TEXTS,
     "json": _TEXTS,
     "jsonb": _TEXTS | _NUMBERS | {"boolean"},
-    **dict.fromkeys(ORDERED_AS_TEXT, _TEXTS),
+    **dict.fromkeys(ORDERED_AS_TEXT | CONSTRUCTED_KINDS, _TEXTS),
     **dict.fromkeys(_TIMES - {"date"}, frozenset({"time without time zone"})),
     "interval": _TEXTS,
     "time with time zone": _TEXTS | {"time without time zone"},
@@ -80,6 +81,12 @@ def can_cast(source: DataType, target: DataType, *, explicit: bool) -> bool:
     if target.kind == "array":
         assert target.element is not None
         return explicit and (source.kind in _TEXTS or source.kind == "oidvector")
+    if is_anonymous(source) and target.kind == "composite":
+        pairs = zip(source.attributes, target.attributes, strict=False)
+        fit = all(can_cast(a.type, b.type, explicit=explicit or a.type.kind in _TEXTS) for a, b in pairs)
+        return fit and len(source.attributes) == len(target.attributes)
+    if source.named is not None and target.named is not None:
+        return source.named.oid == target.named.oid
     if source.kind == target.kind:
         return True
     if target.kind in _IMPLICIT.get(source.kind, frozenset()):

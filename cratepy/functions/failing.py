@@ -12,7 +12,7 @@ from typing import Final
 
 from cratepy.functions.evaluate import children, has_columns
 from cratepy.model.expressions import Call, Case, Cast, Column, Expression, InList, Literal
-from cratepy.model.types import ORDERED_AS_TEXT, DataType
+from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
 #: Functions that have a value for all arguments of all their types.
@@ -34,7 +34,9 @@ _TOTAL_OF_FLOATS: Final = frozenset({"op_+", "op_-", "op_*", "op_/", "op_%", "mo
 _FLOATS: Final = frozenset({"real", "double precision"})
 _INTEGER_RANK: Final = {"byte": 0, "smallint": 1, "integer": 2, "bigint": 3}
 #: Kinds whose every value is a text.
-_SHOWN: Final = frozenset({*_INTEGER_RANK, *_FLOATS, "boolean", "numeric", "text", "ip", *ORDERED_AS_TEXT, "date"}) | {
+_SHOWN: Final = frozenset(
+    {*_INTEGER_RANK, *_FLOATS, "boolean", "numeric", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "date"}
+) | {
     "timestamp with time zone",
     "timestamp without time zone",
 }

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from cratepy.errors import BadRequest, ConversionError
 from cratepy.functions.casts import text_of
+from cratepy.functions.constructed import composite_parts
 from cratepy.model.canonical_texts import document_text, json_document, jsonb_text
 from cratepy.model.types import JSON_TEXT_KINDS, DataType
 
@@ -31,6 +32,9 @@ def document_of(value: Any, data_type: DataType) -> Any:
             raise ConversionError(f"Cannot cast value `{value[:200]}` to type `json`") from error
     if data_type.element is not None:
         return [document_of(item, data_type.element) for item in value]
+    if kind == "composite":
+        pairs = zip(data_type.attributes, composite_parts(value, data_type), strict=True)
+        return {field.name: document_of(part, field.type) for field, part in pairs}
     if kind == "record":
         return {field.name: document_of(part, field.type) for field, part in zip(data_type.fields, value, strict=True)}
     if data_type.is_numeric and not data_type.is_integer:

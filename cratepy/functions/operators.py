@@ -25,7 +25,7 @@ from cratepy.functions.signatures import Declaration, Signature, signatures
 from cratepy.functions.values import (
     order_key,
 )
-from cratepy.model.types import ORDERED_AS_TEXT, DataType
+from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType
 
 PRIMITIVES: Final = (
     "byte",
@@ -55,6 +55,7 @@ _NATIVE_COMPARISON: Final = frozenset(
         "text",
         "ip",
         *ORDERED_AS_TEXT,
+        *CONSTRUCTED_KINDS,
         "numeric",
         "date",
         "regclass",
@@ -91,8 +92,8 @@ def _comparison_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
 
 def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
-        if symbol not in ("=", "<>") and arguments[0].kind == "ip":
-            return None  # The engine has addresses as texts.
+        if symbol not in ("=", "<>") and arguments[0].kind in ("ip", *CONSTRUCTED_KINDS):
+            return None  # The engine has them as texts.
         if all(argument.kind in _NATIVE_COMPARISON for argument in arguments):
             return f"({{0}} {symbol} {{1}})"
         return None
@@ -238,6 +239,7 @@ _ORDER: Final = signatures(
     "uuid,uuid -> boolean",
     "time,time -> boolean",
     "bytea,bytea -> boolean",
+    "C,C -> boolean",
     "regclass,regclass -> boolean",
 )
 _QUANTIFIED: Final = signatures("E,E[] -> boolean", "E,E[][] -> boolean", "E,E[][][] -> boolean")

@@ -316,6 +316,15 @@ def checked_point(value: Any, shown: object) -> list[float]:
     return [longitude, latitude]
 
 
+#: The subscripts PostgreSQL prints in front of arrays that do not start at 1.
+_BOUNDS: Final = re.compile(r"\A(?:\[-?\d+:-?\d+\])+=")
+
+
+def without_array_bounds(text: str) -> str:
+    """Here all arrays begin at 1."""
+    return _BOUNDS.sub("", text.strip())
+
+
 def parse_array(text: str) -> list[Any]:
     """PostgreSQL's ``{a,"b",NULL,{c}}``: items are texts, lists or None."""
     position, items = _array_items(text.strip(), 0)

@@ -23,6 +23,7 @@ from cratepy.functions import (
     bits,
     catalog,
     conditional,
+    constructed_functions,
     datetimes,
     formatting,
     geo,
@@ -34,6 +35,7 @@ from cratepy.functions import (
     postgres_overloads,
     privileges,
     procedure_texts,
+    ranges,
     system,
     tables,
     texts,
@@ -42,7 +44,7 @@ from cratepy.functions import (
 )
 from cratepy.functions.conversions import can_cast
 from cratepy.functions.numeric_bounds import bounded_result
-from cratepy.functions.signatures import Binding, Declaration, Signature, bind
+from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, bind
 from cratepy.model.types import DataType, array_of
 
 __all__ = [
@@ -75,6 +77,8 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *objects.DECLARATIONS,
     *json_functions.DECLARATIONS,
     *postgres_overloads.DECLARATIONS,
+    *constructed_functions.DECLARATIONS,
+    *ranges.DECLARATIONS,
     *geo.DECLARATIONS,
     *system.DECLARATIONS,
     *catalog.DECLARATIONS,
@@ -132,7 +136,14 @@ def table_function_of(name: str) -> tables.TableFunctionDeclaration:
 CATALOG_READERS: Final = frozenset(declaration.name for declaration in SCALARS if declaration.reads_catalog)
 
 
-_OVERLOADING: Final = {"bytea": "_bytea_", "jsonb": "_jsonb_", "time without time zone": "_time_", "array": "_array_"}
+_OVERLOADING: Final = {
+    "bytea": "_bytea_",
+    "jsonb": "_jsonb_",
+    "time without time zone": "_time_",
+    "array": "_array_",
+    "range": "_range_",
+    "enum": "_enum_",
+}
 
 
 def overload(name: str, argument_types: Sequence[DataType]) -> str:
@@ -303,7 +314,9 @@ def _unknown(name: str, argument_types: Sequence[DataType], shown: str | None) -
 def _invalid(
     name: str, candidates: tuple[Signature, ...], argument_types: Sequence[DataType], shown: str | None
 ) -> FunctionUnknown:
-    valid = ", ".join(dict.fromkeys(str(candidate) for candidate in candidates))
+    valid = ", ".join(
+        dict.fromkeys(str(candidate) for candidate in candidates if CONSTRUCTED not in candidate.parameters)
+    )
     given = ", ".join(t.name for t in argument_types)
     return FunctionUnknown(
         f"Invalid arguments in: {_call_text(name, argument_types, shown)} with ({given}). Valid types: {valid}"

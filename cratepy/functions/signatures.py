@@ -6,7 +6,8 @@ declaration and neither may guess.
 
 Binding follows CrateDB's ``SignatureBinder``: first exactly, then casting arguments only to types of higher precedence,
 then by any implicit cast; among several the one whose parameters have the lowest precedence wins. A type variable is a
-:class:`DataType` whose kind starts with ``$``; all arguments it stands for get their common type (``V``: each its own).
+:class:`DataType` whose kind starts with ``$``; all arguments it stands for get their common type (``V``: each its own;
+``C``: an enum, a composite type or a range).
 
 A function is computed in up to three ways, which must agree:
 
@@ -23,7 +24,7 @@ from typing import Any, Final
 
 from cratepy.functions.conversions import can_cast
 from cratepy.functions.numeric_bounds import bounded_argument
-from cratepy.model.types import TYPE_FACTS, TYPE_NAMES, DataType, array_of, common_type, innermost
+from cratepy.model.types import INT2VECTOR, TYPE_FACTS, TYPE_NAMES, DataType, array_of, common_type, innermost
 from cratepy.records import dataclass
 
 #: Chooses a template by the types of the arguments and of the result; None: no template for them.
@@ -107,11 +108,12 @@ def _shown(parameter: DataType) -> str:
     if parameter.kind == "array":
         assert parameter.element is not None
         return f"array({_shown(parameter.element)})"
-    return parameter.kind.removeprefix("$")
+    return parameter.name if parameter.named else parameter.kind.removeprefix("$")
 
 
 #: A type variable that is another one for every argument.
 _EACH: Final = DataType("$V")
+CONSTRUCTED: Final = DataType("$C")
 #: Loosest last. ``exact``: no casts; ``precedence``: casts to higher types only; ``any``: every implicit cast.
 COERCIONS: Final = ("exact", "precedence", "any")
 
@@ -185,6 +187,8 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
     for parameter, argument in zip(parameters, arguments, strict=True):
         if not _collect(parameter, argument, variables, coercion):
             return None
+    if CONSTRUCTED.kind in variables and variables[CONSTRUCTED.kind].named is None:
+        return None
     bound = tuple(
         argument if parameter == _EACH else _substitute(parameter, variables)
         for parameter, argument in zip(parameters, arguments, strict=True)
@@ -200,7 +204,7 @@ def _keep_lengths(
 ) -> tuple[DataType, ...]:
     """An argument of the parameter's kind stays as it is: ``numeric(5,2)`` for ``numeric`` needs no cast."""
     return tuple(
-        parameter
+        (argument if argument == INT2VECTOR and parameter.element == argument.element else parameter)
         if _has_variable(d)
         else argument
         if _is_same_kind(parameter, argument)
@@ -213,7 +217,7 @@ def _is_same_kind(parameter: DataType, argument: DataType) -> bool:
     """Whether the types differ in their lengths only; of arrays, those of numerics."""
     if parameter.element is not None and argument.element is not None:
         return _is_same_kind(parameter.element, argument.element) and innermost(argument).kind == "numeric"
-    return parameter.kind == argument.kind and parameter.kind != "array"
+    return parameter.kind == argument.kind and parameter.kind != "array" and parameter.named == argument.named
 
 
 def _has_variable(data_type: DataType) -> bool:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, __version__
 from cratepy.clock import SystemClock
 from cratepy.errors import SettingUnknown, SQLParseError
-from cratepy.functions.catalog_names import format_type, type_name, type_oid_of_name
+from cratepy.functions.catalog_names import type_name
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
 from cratepy.model.oids import schema_oid
@@ -86,10 +86,6 @@ def _typeof_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
     return lambda _value: name
 
 
-def _to_regtype(name: str) -> int | None:
-    return type_oid_of_name(name)
-
-
 def _no_wait(seconds: float) -> None:
     """The engine waits where it can be stopped, before a fragment starts; row by row nothing is waited for."""
     if seconds < 0:
@@ -151,7 +147,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *(
         _plain(f"pg_{kind}_is_visible", "integer -> boolean", lambda _oid: True)
         for kind in (
-            "type",
             "operator",
             "opclass",
             "opfamily",
@@ -182,8 +177,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     _plain("pg_relation_is_publishable", "integer -> boolean", lambda _oid: False),
     _plain("pg_size_pretty", "bigint -> text", _pretty_size),
-    _plain("format_type", "integer,integer -> text", format_type, takes_null=True),
-    _plain("to_regtype", "text -> regtype", _to_regtype),
     Declaration(name="pg_typeof", signatures=signatures("V -> text"), row_of=_typeof_row, takes_null=True),
     Declaration(
         name="pg_sleep",

@@ -20,7 +20,7 @@ from cratepy.functions.patterns import regexp_matches
 from cratepy.functions.signatures import Signature, signatures
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.expressions import Call, Cast, Literal
-from cratepy.model.types import BIGINT, INTEGER, TEXT, DataType, innermost
+from cratepy.model.types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, innermost
 from cratepy.records import dataclass
 
 Columns = tuple[tuple[str, DataType], ...]
@@ -108,7 +108,7 @@ def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
         value = intervals.add_to_timestamp(value, step)
 
 
-def _subscripts(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+def _subscripts(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
     array, dimension = values[0], values[1]
     is_reverse = len(values) > 2 and values[2]
     for _ in range((dimension or 0) - 1):
@@ -117,7 +117,7 @@ def _subscripts(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator
         array = array[0]
     if array is None or dimension is None or dimension < 1:
         return
-    indexes = range(1, len(array) + 1)
+    indexes = range(len(array)) if types[0] == INT2VECTOR else range(1, len(array) + 1)
     yield from ((index,) for index in (reversed(indexes) if is_reverse else indexes))
 
 

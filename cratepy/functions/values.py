@@ -127,6 +127,10 @@ def order_key(value: Any, data_type: DataType) -> Any:
         assert data_type.element is not None
         element = data_type.element
         return [(1, 0) if item is None else (0, order_key(item, element)) for item in value]
+    if data_type.named is not None:
+        from cratepy.functions.constructed import constructed_order  # whose parts are ordered here
+
+        return constructed_order(value, data_type)
     if kind == "jsonb":
         return _json_key(json_document(value))
     if kind in ("object", "geo_shape", "record"):

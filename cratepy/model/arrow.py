@@ -18,7 +18,7 @@ import pyarrow as pa
 from cratepy.errors import NumericOverflow
 from cratepy.model.ordered_numbers import ordered, plain
 from cratepy.model.relations import OutputColumn
-from cratepy.model.types import ORDERED_AS_TEXT, DataType, decimal_digits
+from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, decimal_digits
 
 MS_PER_DAY: Final = 86_400_000
 #: Wider decimals take 256 bits.
@@ -53,6 +53,7 @@ TEXT_KINDS: Final = frozenset(
         "character",
         "ip",
         *ORDERED_AS_TEXT,
+        *CONSTRUCTED_KINDS,
         "bit",
         "json",
         "jsonb",

@@ -19,7 +19,7 @@ DAY_MICROS: Final = 86_400_000_000
 
 _ESCAPE: Final = re.compile(rb"\\(\\|[0-3][0-7]{2}|)")
 _TIME: Final = re.compile(
-    r"(?:\d{4}-\d\d-\d\d[ T])?(\d\d?):([0-5]?\d)(?::([0-5]?\d(?:\.\d{0,20})?))? ?([AP]M)? ?(?:Z|UTC|[+-]\d\d?(?::?\d\d)?)?",
+    r"(?:\d{4}-\d\d-\d\d[ T])?(\d\d?):([0-5]?\d)(?::([0-5]?\d(?:\.\d{0,20})?))? ?([AP]M)? ?(?:Z|UTC|[+-]\d\d?(?::?\d\d)?)?(?: BC)?",
     re.ASCII,
 )
 #: Numbers keep all their digits.

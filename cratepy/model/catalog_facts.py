@@ -7,6 +7,7 @@ import msgspec
 from cratepy.model.roles import Role
 from cratepy.model.schema import TableDefinition, ViewDefinition
 from cratepy.model.sequences import SequenceDefinition
+from cratepy.model.types import NamedType
 
 
 class CatalogFacts(msgspec.Struct, frozen=True):
@@ -17,3 +18,4 @@ class CatalogFacts(msgspec.Struct, frozen=True):
     #: Users and roles by name, but the superuser.
     roles: dict[str, Role] = {}
     sequences: tuple[SequenceDefinition, ...] = ()
+    types: tuple[NamedType, ...] = ()

@@ -9,6 +9,7 @@ from typing import Literal
 
 import msgspec
 
+from cratepy.model.catalog_objects import CatalogObject
 from cratepy.model.mirrors import MirrorCheckpoint
 from cratepy.model.names import RelationName
 from cratepy.model.publications import Publication, PublishedTables, Subscription
@@ -334,6 +335,7 @@ class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restor
     views: tuple[ViewDefinition, ...] = ()
     roles: tuple[Role, ...] = ()
     analyzers: tuple[AnalyzerDefinition, ...] = ()
+    objects: tuple[CatalogObject, ...] = ()
     settings: dict[str, SettingValue] = {}
 
 
@@ -446,6 +448,19 @@ class SetCounter(msgspec.Struct, frozen=True, tag_field="$", tag="set_counter", 
     is_taken: bool
 
 
+class PutObjects(msgspec.Struct, frozen=True, tag_field="$", tag="put_objects", kw_only=True):
+    """``if_exists`` is ``fail``, ``skip`` or ``replace``."""
+
+    objects: tuple[CatalogObject, ...]
+    if_exists: str = "fail"
+
+
+class DropObjects(msgspec.Struct, frozen=True, tag_field="$", tag="drop_objects", kw_only=True):
+    """Fails if anything else uses one of them."""
+
+    objects: tuple[CatalogObject, ...]
+
+
 SequenceCommand = CreateSequence | DropSequences | ReserveNumbers | SetCounter
 PublicationCommand = CreatePublication | AlterPublication | DropPublication
 SubscriptionCommand = CreateSubscription | EnableSubscription | SyncSubscription | DropSubscription
@@ -493,4 +508,6 @@ Command = (
     | PublicationCommand
     | SubscriptionCommand
     | SequenceCommand
+    | PutObjects
+    | DropObjects
 )

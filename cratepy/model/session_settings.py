@@ -143,6 +143,8 @@ def _rule(name: str) -> SettingDefinition:
 READ_OWN_WRITES: Final = "read_own_writes"
 #: ``error`` or ``notice``: what becomes of constraints and locks that the cluster cannot enforce.
 UNENFORCED: Final = "unenforced"
+#: ``crate`` or ``postgres``: whose types some columns of pg_catalog have.
+CATALOG_TYPES: Final = "catalog_types"
 SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(
     sorted((*_NAMED, *(_rule(name) for name in _OPTIMIZER_RULES)), key=lambda definition: definition.name)
 )
@@ -151,6 +153,7 @@ SILENT_SETTINGS: Final[dict[str, str]] = {
     CLOSED_PATHS: "",
     READ_OWN_WRITES: "on",
     UNENFORCED: "error",
+    CATALOG_TYPES: "crate",
     "bytea_output": "hex",
     "client_min_messages": "notice",
     "crate_version": CRATEDB_VERSION,

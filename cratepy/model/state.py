@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.model.catalog_objects import CatalogObject, UserType, user_types_in
 from cratepy.model.mirrors import MirrorCheckpoint
 from cratepy.model.names import RelationName
 from cratepy.model.publications import Publication, Subscription
@@ -20,6 +21,7 @@ from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
 from cratepy.model.sequences import Counter, SequenceDefinition, own_sequences
 from cratepy.model.snapshots import RunningRestore, RunningSnapshot
+from cratepy.model.types import DataType, type_oid
 
 
 class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -154,6 +156,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     #: Made by CREATE SEQUENCE, by oid; and the counters of all sequences that were used, by their keys.
     sequences: dict[str, SequenceDefinition] = {}
     counters: dict[str, Counter] = {}
+    objects: dict[str, CatalogObject] = {}
     #: The next oid for a table or view; oids are never used again.
     next_oid: int = 16_384
 
@@ -168,6 +171,15 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
             if table.definition.name == name and table.definition.is_relation:
                 return table
         return None
+
+    def user_types(self) -> list[DataType]:
+        """Those of CREATE TYPE, and those that came with restored or subscribed tables."""
+        found = {type_oid(known.type): known.type for known in self.objects.values() if isinstance(known, UserType)}
+        for table in self.tables.values():
+            for column in table.definition.columns if table.definition.is_relation else ():
+                for kind in user_types_in(column.type):
+                    found.setdefault(type_oid(kind), kind)
+        return list(found.values())
 
     def all_sequences(self) -> list[SequenceDefinition]:
         """Those of columns, too (linear in columns)."""

@@ -13,7 +13,16 @@ from importlib import resources
 from typing import Final
 
 from cratepy.model.names import RelationName
-from cratepy.model.types import TYPE_NAMES, DataType, Field, array_of, object_of
+from cratepy.model.types import (
+    CATALOG_CHAR,
+    CATALOG_NAME_TYPE,
+    INT2VECTOR,
+    TYPE_NAMES,
+    DataType,
+    Field,
+    array_of,
+    object_of,
+)
 
 #: Tables whose rows are what each node knows of itself: they are read on every node. All others are read on the handler.
 PER_NODE_TABLES: Final = frozenset(
@@ -43,6 +52,17 @@ _NOT_NULL: Final = " not null"
 def system_tables() -> dict[RelationName, SystemColumns]:
     """Every system table with its columns (name, type) in order."""
     return {name: _columns([line.removesuffix(_NOT_NULL) for line in lines]) for name, lines in _entries().items()}
+
+
+def with_postgres_types(columns: SystemColumns) -> SystemColumns:
+    """The columns of a table of pg_catalog with PostgreSQL's types where clients stumble over CrateDB's."""
+    types = {
+        "indkey": INT2VECTOR,
+        "indoption": INT2VECTOR,
+        "attname": CATALOG_NAME_TYPE,
+        "enumlabel": CATALOG_NAME_TYPE,
+    }
+    return tuple((name, types.get(name, kind)) for name, kind in columns)
 
 
 @cache
@@ -97,7 +117,7 @@ def _type(
         if depth:  # the parts of an array of objects are listed as arrays of their values
             data_type = object_of(tuple(Field(f.name, f.type.element or f.type) for f in fields))
     else:
-        data_type = TYPE_NAMES[name]
+        data_type = CATALOG_CHAR if name == '"char"' else TYPE_NAMES[name]
     for _ in range(depth):
         data_type = array_of(data_type)
     return data_type

@@ -14,6 +14,7 @@ numeric               ``str``, canonical decimal text such as ``"-12.50"`` (``de
                       msgpack; :func:`cratepy.model.values.decimal_of` converts)
 text and its kin      ``str`` (varchar, char, ip, uuid, bit, json as text)
 bytea, time, jsonb    ``str``, the one text that PostgreSQL prints (:mod:`cratepy.model.canonical_texts`)
+enum, row, range      ``str``, PostgreSQL's text (:mod:`cratepy.functions.constructed`)
 timestamp(tz), date   ``int``: milliseconds since 1970-01-01T00:00:00Z (a date is midnight)
 interval              ``list`` ``[months, days, milliseconds]``
 object                ``dict``
@@ -24,6 +25,7 @@ NULL                  ``None``
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -34,6 +36,18 @@ class Field(msgspec.Struct, frozen=True, gc=False):
 
     name: str
     type: DataType
+
+
+class NamedType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """What an enum, a composite type or a range is made of. The oid of its array is the next one."""
+
+    schema: str
+    name: str
+    oid: int
+    #: Of an enum, in their order.
+    labels: tuple[str, ...] = ()
+    #: Of a composite type; of a range its two bounds.
+    attributes: tuple[Field, ...] = ()
 
 
 class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -51,8 +65,14 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     element: DataType | None = None
     #: object and row: the declared parts, in order.
     fields: tuple[Field, ...] = ()
-    #: object: ``dynamic``, ``strict``, ``ignored`` or, of ANY_JSON, ``any``; integer: ``oid`` or empty; ip: ``inet`` or empty; empty for all others.
+    #: object: ``dynamic``, ``strict``, ``ignored`` or, of ANY_JSON, ``any``; integer: ``oid`` or empty; ip: ``inet`` or empty; ``catalog``: see INT2VECTOR; empty for all others.
     policy: str = ""
+    #: Of the ``CONSTRUCTED_KINDS``.
+    named: NamedType | None = None
+
+    @property
+    def attributes(self) -> tuple[Field, ...]:
+        return () if self.named is None else self.named.attributes
 
     @property
     def name(self) -> str:
@@ -64,6 +84,8 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
             return f"varchar({self.length})"
         if self.kind in ("character", "bit") and self.length is not None:
             return f"{self.kind}({self.length})"
+        if self.named is not None:
+            return self.named.name
         if self.policy == "inet":
             return "inet"
         if self.policy == "any":
@@ -139,6 +161,9 @@ TYPE_FACTS: Final[dict[str, TypeFacts]] = {
     "time without time zone": TypeFacts(4, 1083, 1183, "time", 8, 3),
     "bytea": TypeFacts(4, 17, 1001, "bytea", -1, 31),
     "jsonb": TypeFacts(26, 3802, 3807, "jsonb", -1, 32),
+    "enum": TypeFacts(4, 3500, 2277, "anyenum", 4, 33),
+    "range": TypeFacts(4, 3831, 2277, "anyrange", -1, 34),
+    "composite": TypeFacts(4, 2249, 2287, "record", -1, 35),
 }
 
 _INET_FACTS: Final = msgspec.structs.replace(TYPE_FACTS["ip"], oid=869, array_oid=1041, pg_name="inet")
@@ -149,6 +174,8 @@ DECIMAL_DIGITS_MAX: Final = 76
 NUMERIC_KINDS: Final = INTEGER_KINDS | {"real", "double precision", "numeric"}
 #: Kinds of which equal values have the same text, and whose order is that of the texts.
 ORDERED_AS_TEXT: Final = frozenset({"uuid", "bytea", "time without time zone"})
+#: Types that are made of labels or of other types. Equal values have the same text, but their order is not that of the texts.
+CONSTRUCTED_KINDS: Final = frozenset({"enum", "composite", "range"})
 JSON_TEXT_KINDS: Final = frozenset({"json", "jsonb"})
 TIMESTAMP_KINDS: Final = frozenset({"timestamp with time zone", "timestamp without time zone"})
 
@@ -169,6 +196,10 @@ DOUBLE: Final = DataType("double precision")
 NUMERIC: Final = DataType("numeric")
 TEXT: Final = DataType("text")
 CHARACTER: Final = DataType("character", length=1)
+#: Types of PostgreSQL's catalog, which differ from ``character``, ``text`` and ``smallint[]`` in what its clients are told. A vector begins at 0.
+CATALOG_CHAR: Final = DataType("character", length=1, policy="catalog")
+CATALOG_NAME_TYPE: Final = DataType("text", policy="catalog")
+INT2VECTOR: Final = DataType("array", element=SMALLINT, policy="catalog")
 TIMESTAMP: Final = DataType("timestamp without time zone")
 TIMESTAMPTZ: Final = DataType("timestamp with time zone")
 DATE: Final = DataType("date")
@@ -189,6 +220,21 @@ OIDVECTOR: Final = DataType("oidvector")
 GEO_POINT: Final = DataType("geo_point")
 GEO_SHAPE: Final = DataType("geo_shape")
 OBJECT: Final = DataType("object", policy="dynamic")
+
+RECORD_OID: Final = 2249
+RANGES: Final = {
+    name: DataType(
+        "range", named=NamedType("pg_catalog", name, oid, attributes=(Field("lower", of), Field("upper", of)))
+    )
+    for name, oid, of in (
+        ("int4range", 3904, INTEGER),
+        ("numrange", 3906, NUMERIC),
+        ("tsrange", 3908, TIMESTAMP),
+        ("tstzrange", 3910, TIMESTAMPTZ),
+        ("daterange", 3912, DATE),
+        ("int8range", 3926, BIGINT),
+    )
+}
 
 #: Every spelling accepted in SQL → type. Parameters (``varchar(3)``, ``numeric(5,2)``) are added by the analyzer.
 TYPE_NAMES: Final[dict[str, DataType]] = {
@@ -211,11 +257,22 @@ TYPE_NAMES: Final[dict[str, DataType]] = {
     "regclass": REGCLASS, "regproc": REGPROC, "regprocedure": REGPROC, "regoper": REGPROC, "regoperator": REGPROC, "regtype": REGTYPE, "oidvector": OIDVECTOR,
     "undefined": UNDEFINED, "unknown": UNDEFINED,
     "bit": DataType("bit", length=1), "float_vector": DataType("float_vector"),
+    **RANGES,
 }  # fmt: skip
 
 
 def array_of(element: DataType) -> DataType:
     return DataType("array", element=element)
+
+
+def row_of(types: Iterable[DataType]) -> DataType:
+    """The composite type of ``ROW(…)``, which has no name."""
+    attributes = tuple(Field(f"f{number}", kind) for number, kind in enumerate(types, 1))
+    return DataType("composite", named=NamedType("pg_catalog", "record", RECORD_OID, attributes=attributes))
+
+
+def is_anonymous(data_type: DataType) -> bool:
+    return data_type.named is not None and data_type.named.oid == RECORD_OID
 
 
 def innermost(data_type: DataType) -> DataType:
@@ -285,6 +342,10 @@ def object_of(fields: tuple[Field, ...], policy: str = "dynamic") -> DataType:
 def facts(data_type: DataType) -> TypeFacts:
     if data_type.policy == "inet":
         return _INET_FACTS
+    if (named := data_type.named) is not None and named.oid != RECORD_OID:
+        return msgspec.structs.replace(
+            TYPE_FACTS[data_type.kind], oid=named.oid, array_oid=named.oid + 1, pg_name=named.name
+        )
     return TYPE_FACTS["undefined" if data_type == ANY_JSON else data_type.kind]
 
 
@@ -296,6 +357,7 @@ def http_type_id(data_type: DataType) -> int | list[object]:
     return facts(data_type).http_id
 
 
+_CATALOG_OIDS: Final = {"character": (18, 1002), "text": (19, 1003), "array": (22, 1006)}
 _OID_OID: Final = 26
 _OID_ARRAY_OID: Final = 1028
 _TEXT_ARRAY_OID: Final = 1009
@@ -306,6 +368,8 @@ def type_oid(data_type: DataType) -> int:
 
     An array of text is ``_text`` (CrateDB: ``_varchar``): every client has a codec for it, asyncpg for no other.
     """
+    if data_type.policy == "catalog":
+        return _CATALOG_OIDS[data_type.kind][0]
     if data_type.kind == "array":
         assert data_type.element is not None
         element = data_type.element
@@ -313,6 +377,8 @@ def type_oid(data_type: DataType) -> int:
             return 199 if element.kind == "object" else 114
         if element == OID:
             return _OID_ARRAY_OID
+        if element.policy == "catalog":
+            return _CATALOG_OIDS[element.kind][1]
         if element == TEXT:
             return _TEXT_ARRAY_OID
         return facts(element).array_oid
@@ -341,6 +407,10 @@ def common_type(left: DataType, right: DataType) -> DataType:
         if left.kind == "object":
             known = {field.name for field in left.fields}
             return object_of(left.fields + tuple(f for f in right.fields if f.name not in known), left.policy)
+        if is_anonymous(left) and is_anonymous(right) and len(left.attributes) == len(right.attributes):
+            return row_of(common_type(a.type, b.type) for a, b in zip(left.attributes, right.attributes, strict=True))
+        if left.named is not None:
+            return right if is_anonymous(left) else left
         if left.kind == "ip":
             return left
         if left.length is None or right.length is None or left.kind == "bit":

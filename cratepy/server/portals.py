@@ -16,7 +16,8 @@ from cratepy.errors import ProtocolViolation, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.relations import OutputColumn
-from cratepy.model.types import BYTEA, OBJECT, DataType, array_of, type_oid
+from cratepy.model.state import ClusterState
+from cratepy.model.types import BYTEA, OBJECT, DataType, array_of, innermost, type_oid
 from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.oids import UNSPECIFIED_OIDS, parameter_type
@@ -29,6 +30,7 @@ from cratepy.protocols.postgres.parameters import (
 )
 from cratepy.protocols.postgres.repeats import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.protocols.postgres.styles import Styles
 from cratepy.server.session import Session
 
 _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
@@ -42,11 +44,11 @@ def decoded(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list
 class PreparedStatement:
     """A statement of a Parse message; ``compiled`` is None for an empty one."""
 
-    def __init__(self, name: str, text: str, type_oids: tuple[int, ...]) -> None:
+    def __init__(self, name: str, text: str, type_oids: tuple[int, ...], state: ClusterState | None = None) -> None:
         self.name = name
         self.text = text
         self.type_oids = type_oids
-        self.declared_types: tuple[DataType | None, ...] = tuple(parameter_type(oid) for oid in type_oids)
+        self.declared_types: tuple[DataType | None, ...] = tuple(parameter_type(oid, state) for oid in type_oids)
         self.compiled: CompiledStatement | None = None
         #: Columns the client may have been told.
         self._columns: tuple[OutputColumn, ...] | None = None
@@ -55,6 +57,7 @@ class PreparedStatement:
         self._is_used = False
         self._decoders: dict[tuple[int, ...], list[Decoder]] = {}
         self._encoders: dict[tuple[int, ...], RowEncoder] = {}
+        self._styles: Styles | None = None
         #: What ``extended_queries`` keeps from one execution to the next.
         self.extended_query: object = None
         #: The values of the last Bind that could not be answered at once, until its portal takes them.
@@ -81,7 +84,10 @@ class PreparedStatement:
         if current is not None:
             return current
         compiled = self.compiled
-        version = session.services.cluster.state.version
+        state = session.services.cluster.state
+        # An enum may have more labels by now.
+        self.declared_types = tuple(parameter_type(oid, state) for oid in self.type_oids)
+        self._styles = session.settings.styles
         fresh = await session.compile(self.text, self.declared_types)
         if compiled is not None:
             if _shape(fresh.columns) != _shape(self._columns):
@@ -92,7 +98,7 @@ class PreparedStatement:
         else:
             self._columns = fresh.columns
         self.compiled = fresh
-        self._state_version = version
+        self._state_version = state.version
         self._view_key = session.view_key
         self._is_used = False
         return fresh
@@ -170,8 +176,8 @@ class PreparedStatement:
     def encoder(self, columns: tuple[OutputColumn, ...], formats: tuple[int, ...]) -> RowEncoder:
         """The row encoder of the result."""
         found = self._encoders.get(formats)
-        if found is None or found.columns != columns:
-            found = RowEncoder(columns, formats)
+        if found is None or found.columns != columns or found.styles != self._styles:
+            found = RowEncoder(columns, formats, self._styles)
             self._encoders[formats] = found
         return found
 
@@ -193,8 +199,11 @@ def check_result_formats(formats: tuple[int, ...], columns: tuple[OutputColumn, 
         raise ProtocolViolation(f"bind message has {len(formats)} result formats but query has {count} columns")
 
 
-def _shape(columns: tuple[OutputColumn, ...] | None) -> list[tuple[str, DataType]] | None:
-    return None if columns is None else [(column.name, column.type) for column in columns]
+def _shape(columns: tuple[OutputColumn, ...] | None) -> list[tuple[str, DataType | int]] | None:
+    """What a client knows of the columns: an enum with another label is the same to it."""
+    if columns is None:
+        return None
+    return [(c.name, type_oid(c.type) if innermost(c.type).named else c.type) for c in columns]
 
 
 class Portal:

@@ -21,6 +21,7 @@ from cratepy import limits
 from cratepy.errors import (
     CrateError,
     CursorExists,
+    CursorIsForwardOnly,
     DuplicateStatement,
     InFailedTransaction,
     InternalError,
@@ -33,7 +34,15 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.results import Result
-from cratepy.model.plan import CompiledStatement, CopyStreamPlan, QueryPlan, ResetPlan, SetPlan, TransactionPlan
+from cratepy.model.plan import (
+    CompiledStatement,
+    CopyStreamPlan,
+    FetchPlan,
+    QueryPlan,
+    ResetPlan,
+    SetPlan,
+    TransactionPlan,
+)
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import (
@@ -234,7 +243,7 @@ class PostgresConnection:
             count = result.rowcount
             if result.columns is not None:
                 self._client.write(encoder.row_description(result.columns))
-                count = await send_all(self._client, result, RowEncoder(result.columns))
+                count = await send_all(self._client, result, RowEncoder(result.columns, (), session.settings.styles))
         finally:
             if result.rows is None:
                 await result.aclose()
@@ -245,6 +254,8 @@ class PostgresConnection:
     async def _run(self, compiled: CompiledStatement, parameters: Sequence[object]) -> Result:
         """Run a statement; of a COPY between table and client the rows are through afterwards."""
         plan = compiled.plan
+        if isinstance(plan, FetchPlan) and plan.is_move and plan.name in self._portals:
+            return await self._move(self._portals[plan.name], plan)
         if not isinstance(plan, CopyStreamPlan):
             return await self.session.execute(compiled, parameters)
         if self.session.transaction_status == "E":
@@ -256,6 +267,21 @@ class PostgresConnection:
             return await copy_from_client(plan, self.session, self._client, self._next_message)
         finally:
             self._is_copying = False
+
+    async def _move(self, portal: Portal, plan: FetchPlan) -> Result:
+        """A portal is a cursor in PostgreSQL; asyncpg skips rows that way."""
+        count = 1 if plan.direction == "next" else 2**62 if plan.count is None else plan.count
+        if (
+            portal.compiled is None
+            or portal.compiled.columns is None
+            or plan.direction not in ("next", "forward")
+            or count < 1
+        ):
+            raise CursorIsForwardOnly("The portal of a query can only be moved forward")
+        if portal.is_complete:
+            return Result(rowcount=0)
+        await self._begin(portal, portal.compiled)
+        return Result(rowcount=(await send_some(self._client, portal, None, count))[0])
 
     async def _next_message(self) -> FrontendMessage:
         """Wait for the client. Raises ClientGone."""
@@ -271,6 +297,8 @@ class PostgresConnection:
         if plan_type is SetPlan or plan_type is ResetPlan:
             name = self.session.settings.show("application_name") or ""
             self._client.write(encoder.parameter_status("application_name", name))
+        for name, value in self.session.settings.unreported_styles():
+            self._client.write(encoder.parameter_status(name, value))
         if plan_type is QueryPlan and count == 1:
             self._client.write(_SELECT_1)
         else:
@@ -291,7 +319,7 @@ class PostgresConnection:
         if len(pieces) > 1:
             raise SQLParseError("cannot insert multiple commands into a prepared statement")
         text = pieces[0][1] if pieces else ""
-        statement = PreparedStatement(message.name, text, message.type_oids)
+        statement = PreparedStatement(message.name, text, message.type_oids, self.session.services.cluster.state)
         if pieces:
             await statement.prepare(self.session)
         if message.name and message.name in self._statements:
@@ -390,17 +418,19 @@ class PostgresConnection:
         if compiled is None:
             self._client.write(encoder.EMPTY_QUERY_RESPONSE)
             return
-        session = self.session
         if portal.is_complete:
             if portal.result is None or portal.result.columns is None:
                 raise UnsupportedFeature(f'portal "{message.portal}" cannot be run')
             self._complete(compiled, 0, portal.status_before, None)
             return
+        await self._begin(portal, compiled)
+        await self._send_portal(portal, compiled, message.row_limit)
+
+    async def _begin(self, portal: Portal, compiled: CompiledStatement) -> None:
         if portal.result is None:
-            portal.status_before = session.transaction_status
+            portal.status_before = self.session.transaction_status
             portal.statement.mark_used()
             portal.result = await self._run(compiled, portal.parameters)
-        await self._send_portal(portal, compiled, message.row_limit)
 
     async def _send_portal(self, portal: Portal, compiled: CompiledStatement, row_limit: int) -> None:
         result = portal.result

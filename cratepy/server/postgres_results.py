@@ -73,8 +73,10 @@ async def _relieve(client: ClientSocket) -> None:
         await client.flush()
 
 
-async def send_some(client: ClientSocket, portal: Portal, encoder: RowEncoder, row_limit: int) -> tuple[int, bool]:
-    """At most ``row_limit`` rows of a portal; how many, and whether there may be more.
+async def send_some(
+    client: ClientSocket, portal: Portal, encoder: RowEncoder | None, row_limit: int
+) -> tuple[int, bool]:
+    """At most ``row_limit`` rows of a portal; how many, and whether there may be more. Without an encoder they are skipped.
 
     PostgreSQL suspends a portal as soon as the limit is reached, even if no row is left, and so does this.
     """
@@ -91,13 +93,15 @@ async def send_some(client: ClientSocket, portal: Portal, encoder: RowEncoder, r
             while portal.rows and count < row_limit:
                 taken.append(portal.rows.popleft())
                 count += 1
-            client.write(encoder.encode(taken))
+            if encoder is not None:
+                client.write(encoder.encode(taken))
         elif portal.batch is not None:
             batch = portal.batch
             part = batch.slice(0, row_limit - count)
             portal.batch = batch.slice(part.num_rows) if part.num_rows < batch.num_rows else None
             count += part.num_rows
-            await _send_batch(client, part, encoder)
+            if encoder is not None:
+                await _send_batch(client, part, encoder)
         elif result.rows is not None:
             return count, False
         else:

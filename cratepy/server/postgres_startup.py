@@ -194,6 +194,7 @@ def greet(client: ClientSocket, message: StartupMessage, session: Session, key: 
         ("session_authorization", session.user),
         ("default_transaction_read_only", "off"),
         ("in_hot_standby", "off"),
+        *session.settings.unreported_styles(),
     ):
         client.write(encoder.parameter_status(name, value))
     client.write(encoder.backend_key_data(key.process_id, key.secret))

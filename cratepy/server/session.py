@@ -60,7 +60,7 @@ from cratepy.model.plan import (
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import SettingValue
 from cratepy.model.searched_tables import is_by_key, searched_tables
-from cratepy.model.session_settings import READ_OWN_WRITES, UNENFORCED
+from cratepy.model.session_settings import CATALOG_TYPES, READ_OWN_WRITES, UNENFORCED
 from cratepy.model.temporary import temporary_schema
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
@@ -89,12 +89,21 @@ _WRITE_PLANS: Final = (
     RolePlan,
     ResizePlan,
     RestoreSnapshotPlan,
+    PutRepositoryPlan,
+    SubscribePlan,
 )
 #: Statements whose texts may name passwords and keys.
 _PLANS_WITH_SECRETS: Final = (RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
 #: Settings that may change a plan; only these are shown to the compiler and part of the cache's key.
 _PLANNING_SETTINGS: Final = frozenset(
-    {"error_on_unknown_object_key", "enable_hashjoin", "insert_select_fail_fast", CLOSED_PATHS, UNENFORCED}
+    {
+        "error_on_unknown_object_key",
+        "enable_hashjoin",
+        "insert_select_fail_fast",
+        CLOSED_PATHS,
+        UNENFORCED,
+        CATALOG_TYPES,
+    }
 )
 
 
@@ -172,7 +181,7 @@ class Session:
         self.started_ms = services.clock.wall_ms()
         self.last_statement = ""
         self.last_job_id: str | None = None
-        self.settings = SessionSettings()
+        self.settings = SessionSettings(has_styles=protocol != "http")
         #: ``I`` idle, ``T`` in a transaction block, ``E`` in a failed one.
         self.transaction_status = "I"
         self.cursors: dict[str, Cursor] = {}
@@ -225,7 +234,12 @@ class Session:
                 if name in _PLANNING_SETTINGS or name.startswith("optimizer_")
             }
             self._view = SessionView(user=self.user, search_path=self.settings.search_path, settings=planning)
-            self._view_key = (self.user, self.settings.search_path, tuple(sorted(planning.items())))
+            self._view_key = (
+                self.user,
+                self.settings.search_path,
+                tuple(sorted(planning.items())),
+                self.settings.styles,
+            )
             self._context_settings = changed
             self._derived_version = self.settings.version
 

@@ -8,7 +8,7 @@ in CrateDB, and kept, so that SHOW answers what was set. Behaviour: CrateDB's Se
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from cratepy import limits
@@ -16,7 +16,15 @@ from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.access_paths import CLOSED_PATHS, checked_paths
 from cratepy.model.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.schema import SettingValue
-from cratepy.model.session_settings import DEFINITIONS, READ_ONLY_SILENT, SETTINGS, SILENT_SETTINGS, UNENFORCED
+from cratepy.model.session_settings import (
+    CATALOG_TYPES,
+    DEFINITIONS,
+    READ_ONLY_SILENT,
+    SETTINGS,
+    SILENT_SETTINGS,
+    UNENFORCED,
+)
+from cratepy.protocols.postgres.styles import DATE_ORDERS, DATE_STYLES, INTERVAL_STYLES, Styles
 
 _TRUE: Final = frozenset({"true", "on", "t", "yes", "y", "1"})
 _FALSE: Final = frozenset({"false", "off", "f", "no", "n", "0"})
@@ -35,7 +43,12 @@ _UTC_NAMES: Final = frozenset(
 class SessionSettings:
     """Values by lower-case name; only what was set is kept."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_styles: bool = False) -> None:
+        """``has_styles``: the protocol writes times as DateStyle and IntervalStyle say."""
+        self._has_styles = has_styles
+        #: None: the usual ones.
+        self.styles: Styles | None = None
+        self._reported_styles: Styles | None = None
         self._values: dict[str, str] = {}
         #: The values that SET LOCAL hides until the end of the block; None: the default.
         self._hidden: dict[str, str | None] = {}
@@ -68,6 +81,10 @@ class SessionSettings:
             # Zones are not kept per session: values are UTC. Saying so beats wrong times.
             if text.strip().lower().strip("'") not in _UTC_NAMES:
                 notice = f"time zone {text} is ignored, sessions are always in UTC"
+        elif name == "datestyle" and self._has_styles:
+            self._values[name] = _date_style(text, self.styles or Styles())
+        elif name == "intervalstyle" and self._has_styles:
+            self._values[name] = _one_of(name, text.lower(), INTERVAL_STYLES)
         elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name]:
             self._values[name] = text
             notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name]}"
@@ -89,6 +106,13 @@ class SessionSettings:
             self._values = {name: text for name, text in (self._values | self._hidden).items() if text is not None}
             self._hidden = {}
             self._changed()
+
+    def unreported_styles(self) -> tuple[tuple[str, str], ...]:
+        """The parameters that the client has not been told since the styles have changed. From now on it counts as told."""
+        if self.styles == self._reported_styles:
+            return ()
+        self._reported_styles, styles = self.styles, self.styles or Styles()
+        return ("DateStyle", f"{styles.date}, {styles.order}"), ("IntervalStyle", styles.interval)
 
     def use_temporary_schema(self, name: str) -> None:
         self.temporary_schema = name
@@ -148,6 +172,9 @@ class SessionSettings:
         self.search_path = _search_path(self._values.get("search_path"))
         if self.temporary_schema is not None:
             self.search_path = (self.temporary_schema, *self.search_path)
+        date, _, order = self._values.get("datestyle", "ISO").partition(", ")
+        styles = Styles(date, order or "MDY", self._values.get("intervalstyle", "postgres"))
+        self.styles = styles if self._has_styles and styles != Styles() else None
         by_default = self._values.get("default_transaction_read_only", "off")
         self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in _TRUE
         timeout = self._values.get("statement_timeout")
@@ -161,14 +188,31 @@ def _word(value: Any) -> str:
     return str(value)
 
 
+def _one_of(name: str, text: str, valid: Collection[str]) -> str:
+    if text not in valid:
+        listed = ", ".join(f'"{word}"' for word in valid)
+        raise SQLParseError(f'Invalid value for parameter "{name}": "{text}". Valid values include: [{listed}].')
+    return text
+
+
+def _date_style(text: str, before: Styles) -> str:
+    """A style, an order or both; ISO alone stands for ISO in any order."""
+    words = [_one_of("datestyle", word.strip(), DATE_STYLES | DATE_ORDERS) for word in text.lower().split(",")]
+    style = next((DATE_STYLES[word] for word in words if word in DATE_STYLES), before.date)
+    order = next(
+        (DATE_ORDERS[word] for word in words if word in DATE_ORDERS), "DMY" if "german" in words else before.order
+    )
+    return style if style == "ISO" else f"{style}, {order}"
+
+
 def _checked(name: str, text: str) -> str:
     """The value as SHOW prints it."""
     if name == CLOSED_PATHS:
         return checked_paths(text)
-    if name == UNENFORCED and text not in ("error", "notice"):
-        raise SQLParseError(
-            f'Invalid value for parameter "{name}": "{text}". Valid values include: ["error", "notice"].'
-        )
+    if name == CATALOG_TYPES:
+        return _one_of(name, text, ("crate", "postgres"))
+    if name == UNENFORCED:
+        return _one_of(name, text, ("error", "notice"))
     definition = DEFINITIONS.get(name)
     if definition is None:
         if name in READ_ONLY_SILENT and text.lower() != SILENT_SETTINGS[name].lower():
@@ -179,10 +223,7 @@ def _checked(name: str, text: str) -> str:
             return "on"
         raise UnsupportedFeature(f'"{name}" cannot be changed.')
     if name == "datestyle":
-        style = text.partition(",")[0].strip().upper()
-        if style != "ISO":
-            raise SQLParseError(f'Invalid value for parameter "datestyle": "{style}". Valid values include: ["ISO"].')
-        return "ISO"
+        return _one_of(name, text.partition(",")[0].strip().upper(), ("ISO",))
     if name == "client_encoding":
         # asyncpg sends the value in quotes; whatever is asked for, text is UTF-8, as in CrateDB.
         return "UTF8"

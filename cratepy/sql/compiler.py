@@ -17,6 +17,7 @@ from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.relations import PartitionColumn
 from cratepy.model.schema import TableDefinition
+from cratepy.model.session_settings import CATALOG_TYPES
 from cratepy.model.state import ClusterState
 from cratepy.model.types import DataType
 from cratepy.sql.analyze.analyzer import analyze
@@ -58,7 +59,9 @@ def compile_text(
         ),
         settings=session.settings,
     )
-    catalog = CatalogView(state, session.search_path, session.user)
+    catalog = CatalogView(
+        state, session.search_path, session.user, has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres"
+    )
     compiled: list[CompiledStatement] = []
     for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)

@@ -9,14 +9,17 @@ import psycopg
 
 SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.sql"))
 ANSWER = "--> "
+AS_SENT = "-- as sent"
 
 
 def answer(connection, statement, *, binary):
     try:
-        cursor = connection.execute(statement, binary=binary, prepare=False)
+        cursor = connection.execute(statement, binary=binary and not statement.endswith(AS_SENT), prepare=False)
     except psycopg.Error as error:
         print(statement, "\n   ", error)  # pytest shows it if the transcripts differ
         return "INTERNAL ERROR" if error.sqlstate in (None, "XX000") else "ERROR"
+    if statement.endswith(AS_SENT):
+        return repr([cursor.pgresult.get_value(0, place).decode() for place in range(len(cursor.description))])
     if cursor.description is not None:
         return repr(cursor.fetchall())
     return cursor.statusmessage if cursor.statusmessage.startswith(("INSERT", "UPDATE", "DELETE", "MERGE")) else None

@@ -55,6 +55,7 @@ from cratepy.model.commands import (
     CreateView,
     DiskFilled,
     DropAnalyzer,
+    DropObjects,
     DropPartitions,
     DropPublication,
     DropRepository,
@@ -69,6 +70,7 @@ from cratepy.model.commands import (
     EndSnapshot,
     GrantRoles,
     MoveCopies,
+    PutObjects,
     PutRepository,
     RenameTable,
     ReportMirrors,
@@ -270,6 +272,8 @@ def affected(command: Command, before: ClusterState, after: ClusterState) -> int
             return UNKNOWN_ROWS
         case CreateSequence() | DropSequences():
             return int(before.sequences != after.sequences)
+        case PutObjects() | DropObjects():
+            return 1
         case ReserveNumbers() | SetCounter():
             return UNKNOWN_ROWS
         case _:

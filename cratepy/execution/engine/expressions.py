@@ -56,7 +56,16 @@ from cratepy.model.expressions import (
     Window,
 )
 from cratepy.model.plan import StatementContext
-from cratepy.model.types import BIGINT, NUMERIC, TEXT, DataType, common_type, decimal_digits, numeric_of
+from cratepy.model.types import (
+    BIGINT,
+    CONSTRUCTED_KINDS,
+    NUMERIC,
+    TEXT,
+    DataType,
+    common_type,
+    decimal_digits,
+    numeric_of,
+)
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
@@ -535,7 +544,11 @@ def sort_keys(keys: Sequence[SortKey], text: Text) -> str:
 
 
 #: Kinds that the engine has no order for → the function whose values have it, and their type.
-SORTED_BY: Final = {"interval": ("_interval_length", BIGINT), "ip": ("_address_order", TEXT)}
+SORTED_BY: Final = {
+    "interval": ("_interval_length", BIGINT),
+    "ip": ("_address_order", TEXT),
+    **dict.fromkeys(CONSTRUCTED_KINDS, ("_sort_text", TEXT)),
+}
 
 
 def _sort_key(key: SortKey, text: Text) -> str:

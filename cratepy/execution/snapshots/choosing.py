@@ -94,6 +94,7 @@ def restore_command(
         views=contents.views if "VIEWS" in plan.sections else (),
         roles=contents.roles if "USERMANAGEMENT" in plan.sections else (),
         analyzers=contents.analyzers if "ANALYZERS" in plan.sections else (),
+        objects=contents.objects if "UDFS" in plan.sections else (),
         settings=contents.settings if plan.has_settings else {},
     )
 

@@ -305,6 +305,7 @@ def contents_of(snapshot: RunningSnapshot, state: ClusterState, manifests: list[
         views=tuple(view for view in state.views.values() if not is_temporary(view.name.schema)),
         roles=tuple(state.roles.values()),
         analyzers=tuple(state.analyzers.values()),
+        objects=tuple(state.objects.values()),
         settings=state.settings_persistent,
     )
 

@@ -48,6 +48,8 @@ def schema_names(state: ClusterState) -> list[str]:
     names.update(table.definition.name.schema for table in state.tables.values())
     names.update(view.name.schema for view in state.views.values())
     names.update(sequence.name.schema for sequence in state.sequences.values())
+    names.update(known.name.schema for known in state.objects.values() if known.name.schema)
+    names.update(kind.named.schema for kind in state.user_types() if kind.named)
     return sorted(names)
 
 
@@ -217,7 +219,7 @@ def _column_row(
         "table_name": table.name,
         "column_name": printed,
         "ordinal_position": ordinal,
-        "data_type": type_name(data_type),
+        "data_type": "USER-DEFINED" if data_type.kind in ("enum", "composite") else type_name(data_type),
         "is_nullable": "YES" if is_nullable else "NO",
         "is_generated": "ALWAYS" if is_generated else "NEVER",
         "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,
@@ -232,7 +234,7 @@ def _column_row(
         "is_identity": identity is not None,
         "identity_generation": identity,
         "udt_catalog": CATALOG_NAME,
-        "udt_schema": None,
+        "udt_schema": data_type.named and data_type.named.schema,
         "udt_name": type_name(data_type),
         "column_details": {
             "name": path[0],
@@ -250,7 +252,7 @@ def type_name(data_type: DataType) -> str:
     if data_type.kind == "array":
         assert data_type.element is not None
         return f"{type_name(data_type.element)}_array"
-    return data_type.kind
+    return data_type.name if data_type.named else data_type.kind
 
 
 def _views(view: SystemView) -> Iterator[Row]:

@@ -1,6 +1,6 @@
 """Rows of pg_catalog, made from the cluster state so that PostgreSQL's clients can find their way.
 
-Types are a table of facts (``pg_types.txt``); relations, attributes, indexes and constraints are the user's tables and the
+Relations, attributes, indexes and constraints are the user's tables and the
 system tables seen through PostgreSQL's eyes. Tables without a provider exist and are empty.
 """
 
@@ -11,10 +11,12 @@ from functools import cache
 from typing import Any, Final
 
 from cratepy.execution.system.information_schema import schema_names, user_tables
+from cratepy.execution.system.pg_types import relation_of
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.catalog import index_definition
 from cratepy.functions.procedure_texts import pseudo_type_oid
 from cratepy.functions.registry import procedures
+from cratepy.model.catalog_objects import user_type
 from cratepy.model.names import CATALOG_NAME, RelationName
 from cratepy.model.oids import (
     DATABASE_OID,
@@ -27,7 +29,6 @@ from cratepy.model.oids import (
     schema_oid,
     system_relation_oids,
 )
-from cratepy.model.pg_types import pg_type_facts
 from cratepy.model.schema import TableDefinition, primary_key_name
 from cratepy.model.sequences import shown_default
 from cratepy.model.subcolumns import known_key_part, split_path
@@ -37,38 +38,6 @@ from cratepy.model.types import DataType, facts, type_oid
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12
-#: Types that have a collation, and the preferred types of their categories.
-_COLLATED: Final = frozenset({"text", "varchar", "bpchar", "name"})
-_PREFERRED: Final = frozenset({"bool", "text", "oid", "float8", "timestamptz", "interval", "varbit", "inet"})
-
-
-@cache
-def pg_types() -> tuple[Row, ...]:
-    """The rows of pg_type."""
-    rows: list[Row] = []
-    for facts_of_type in pg_type_facts():
-        row: dict[str, Any] = {
-            **facts_of_type,
-            "typnamespace": schema_oid("pg_catalog"),
-            "typowner": SUPERUSER_OID,
-            "typrelid": 0,
-            "typnotnull": False,
-            "typbasetype": 0,
-            "typtypmod": -1,
-            "typndims": 0,
-            "typcollation": 100 if facts_of_type["typname"] in _COLLATED else 0,
-            "typispreferred": facts_of_type["typname"] in _PREFERRED,
-        }
-        for name in ("typinput", "typoutput", "typreceive", "typsend"):
-            row[name] = 0 if row[name] is None else procedure_oid(row[name])
-        for name in ("typmodin", "typmodout", "typanalyze", "typsubscript"):
-            row[name] = 0
-        rows.append(row)
-    return tuple(rows)
-
-
-def _pg_type(view: SystemView) -> Iterable[Row]:
-    return pg_types()
 
 
 def _pg_namespace(view: SystemView) -> Iterator[Row]:
@@ -102,6 +71,9 @@ def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple
     described = view.describe_views(view.state)
     for found in sorted(view.state.views.values(), key=lambda found: found.name):
         yield found.oid, found.name, "v", described.get(found.name, ())
+    for of in view.state.user_types():
+        if of.kind == "composite":
+            yield relation_of(of), user_type(of).name, "c", tuple((field.name, field.type) for field in of.attributes)
     oids = system_relation_oids()
     for name, columns in sorted(system_tables().items()):
         kind = "v" if name.schema == "information_schema" else "r"
@@ -129,7 +101,7 @@ def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_ind
         "oid": oid,
         "relname": name.name,
         "relnamespace": schema_oid(name.schema),
-        "reltype": 0,
+        "reltype": oid - 2 if kind == "c" else 0,
         "reloftype": 0,
         "relowner": SUPERUSER_OID,
         "relam": 403 if kind == "i" else 2,
@@ -459,6 +431,5 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "pg_proc": _pg_proc,
     "pg_tables": _pg_tables,
     "pg_tablespace": _pg_tablespace,
-    "pg_type": _pg_type,
     "pg_views": _pg_views,
 }

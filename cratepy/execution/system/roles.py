@@ -36,9 +36,12 @@ def seen_by(user: str, local: LocalView) -> LocalView:
     views = {key: view for key, view in local.state.views.items() if access.sees(view.name.schema, view.name.name)}
     schemas = tuple(filter(access.sees, local.state.schemas))
     sequences = {key: one for key, one in local.state.sequences.items() if access.sees(*one.guarded_as)}
+    objects = {key: one for key, one in local.state.objects.items() if access.sees(one.name.schema)}
     seen = replace(
         local,
-        state=msgspec.structs.replace(local.state, tables=tables, views=views, schemas=schemas, sequences=sequences),
+        state=msgspec.structs.replace(
+            local.state, tables=tables, views=views, schemas=schemas, sequences=sequences, objects=objects
+        ),
         shards=lambda: [shard for shard in local.shards() if shard.table_uuid in tables],
     )
     if access.may("AL"):

@@ -22,11 +22,13 @@ from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.values import convert_raw, text_column
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow, stored_type
-from cratepy.model.types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType
+from cratepy.model.types import CONSTRUCTED_KINDS, NUMERIC_KINDS, TIMESTAMP_KINDS, DataType
 
 _TIMES: Final = TIMESTAMP_KINDS | {"date"}
 #: Kinds whose values are written in more ways than a cast takes.
-_SPELLED: Final = NUMERIC_KINDS | _TIMES | {"boolean", "ip", "uuid", "time without time zone", "json", "jsonb"}
+_SPELLED: Final = (
+    CONSTRUCTED_KINDS | NUMERIC_KINDS | _TIMES | {"boolean", "ip", "uuid", "time without time zone", "json", "jsonb"}
+)
 #: Digits and signs of full width, as they are typed beside Chinese and Japanese.
 _NARROW: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xFF5F)} | {0x3000: 0x20}
 #: PostgreSQL's other words for booleans.

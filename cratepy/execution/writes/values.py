@@ -165,7 +165,7 @@ def by_row(data_type: DataType) -> ByRow | None:
         return _date
     if kind in INTEGER_RANGES and kind in _EXACT:
         return partial(_whole, *INTEGER_RANGES[kind])
-    if kind in ("text", "ip", "jsonb") or kind in ORDERED_AS_TEXT:
+    if kind in ("text", "ip", "jsonb") or kind in ORDERED_AS_TEXT or data_type.named is not None:
         return text_by_row(data_type.length)
     if kind == "numeric" and data_type.scale is not None:
         return partial(_decimal, data_type)

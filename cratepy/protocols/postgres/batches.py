@@ -49,7 +49,7 @@ _FIXED: Final = {
     "timestamp without time zone": ">i8",
 }
 #: Kinds whose wire bytes, in both formats, are their text in Arrow.
-_PLAIN_TEXT: Final = frozenset({"text", "character", "ip", "json", "object", "geo_shape"})
+_PLAIN_TEXT: Final = frozenset({"text", "character", "ip", "json", "object", "geo_shape", "enum"})
 _INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "regclass"})
 
 
@@ -60,6 +60,8 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
         return b""
     if not encoder.columns:
         return (kind + b"\0\0\0\x06\0\0") * count
+    if encoder.styles is not None:
+        return encoder.encode(zip(*map(from_arrow, batch.columns, (c.type for c in encoder.columns)), strict=True))
     packed = _packed_rows(encoder, batch, kind)
     if packed is not None:
         return packed

@@ -13,6 +13,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from cratepy.errors import ConversionError
+from cratepy.functions.constructed import Bounds, composite_parts, range_bounds
 from cratepy.model.canonical_texts import bytea_bytes, time_micros
 from cratepy.model.types import INET, TEXT, DataType, type_oid
 from cratepy.protocols.postgres.oids import OID_OID
@@ -35,6 +36,8 @@ _INTERVAL = struct.Struct(">qii").pack
 _TIMETZ = struct.Struct(">qi").pack
 _NULL: Final = b"\xff\xff\xff\xff"
 JSONB_VERSION: Final = b"\x01"
+#: The flags of a range (PostgreSQL's rangetypes.h).
+RANGE_EMPTY, LOWER_INCLUDED, UPPER_INCLUDED, LOWER_INFINITE, UPPER_INFINITE = 1, 2, 4, 8, 16
 NUMERIC_NAN: Final = 0xC000
 
 
@@ -110,6 +113,7 @@ _ENCODERS: Final[dict[str, BinaryEncoder]] = {
     "uuid": lambda value: UUID(value).bytes,
     "bit": _bit,
     "json": str.encode,
+    "enum": str.encode,
     "jsonb": lambda value: JSONB_VERSION + value.encode(),
     "bytea": bytea_bytes,
     "time without time zone": lambda value: _INT8(time_micros(value)),
@@ -142,6 +146,12 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
     if data_type.kind == "record":
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.fields]
         return lambda value: _record(value, fields)
+    if data_type.kind == "composite":
+        fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.attributes]
+        return lambda value: _record(composite_parts(value, data_type), fields)
+    if data_type.kind == "range":
+        encode = binary_encoder(data_type.attributes[0].type)
+        return lambda value: _range(range_bounds(value, data_type), encode)
     return _inet if data_type == INET else _ENCODERS[data_type.kind]
 
 
@@ -170,3 +180,12 @@ def _record(values: list[Any], fields: list[tuple[int, BinaryEncoder]]) -> bytes
             parts.append(_INT4(len(item)))
             parts.append(item)
     return b"".join(parts)
+
+
+def _range(bounds: Bounds | None, encode: BinaryEncoder) -> bytes:
+    if bounds is None:
+        return bytes([RANGE_EMPTY])
+    flags = LOWER_INFINITE if bounds.lower is None else LOWER_INCLUDED * bounds.includes_lower
+    flags |= UPPER_INFINITE if bounds.upper is None else UPPER_INCLUDED * bounds.includes_upper
+    items = (encode(bound) for bound in bounds[:2] if bound is not None)
+    return bytes([flags]) + b"".join(_INT4(len(item)) + item for item in items)

@@ -9,15 +9,18 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import TypeUnknown
+from cratepy.model.state import ClusterState
 from cratepy.model.types import (
     DATE,
     INET,
     INTEGER,
     OBJECT,
+    RANGES,
     TEXT,
     TYPE_FACTS,
     DataType,
     array_of,
+    type_oid,
 )
 
 #: unspecified, unknown, void and the pseudo types: infer.
@@ -49,6 +52,7 @@ def _types_by_oid() -> dict[int, DataType]:
     found.update({26: INTEGER, 1028: array_of(INTEGER)})
     found.update({869: INET, 1041: array_of(INET)})
     found.update({114: OBJECT, 199: array_of(OBJECT), 3802: OBJECT, 3807: array_of(OBJECT)})
+    found.update({type_oid(kind): kind for of in RANGES.values() for kind in (of, array_of(of))})
     assert found[1082] == DATE
     return found
 
@@ -58,14 +62,17 @@ PARAMETER_TYPES: Final[dict[int, DataType]] = _types_by_oid()
 TYPE_NAMES_BY_OID: Final[dict[int, str]] = {
     **{facts.array_oid: f"_{facts.pg_name}" for facts in TYPE_FACTS.values()},
     **{facts.oid: facts.pg_name for facts in TYPE_FACTS.values()},
+    **{type_oid(of): name for name, of in RANGES.items()},
 }
 
 
-def parameter_type(oid: int) -> DataType | None:
+def parameter_type(oid: int, state: ClusterState | None = None) -> DataType | None:
     """The type of a declared parameter; None: infer it. Raises TypeUnknown with CrateDB's words."""
     if oid in UNSPECIFIED_OIDS:
         return None
     found = PARAMETER_TYPES.get(oid)
+    if found is None and state is not None:
+        found = next((kind for of in state.user_types() for kind in (of, array_of(of)) if type_oid(kind) == oid), None)
     if found is None:
         raise TypeUnknown(f"Can't map PGType with oid={oid} to Crate type")
     return found

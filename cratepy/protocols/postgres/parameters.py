@@ -21,10 +21,21 @@ import msgspec
 import numpy as np
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
+from cratepy.functions.constructed import EMPTY, Bounds, composite_text, constructed_value, range_text
+from cratepy.functions.parsing import without_array_bounds
 from cratepy.model.canonical_texts import PARSERS, bytea_text, time_text
 from cratepy.model.parameter_columns import ParameterColumn
-from cratepy.model.types import JSON_TEXT_KINDS, DataType, type_oid
-from cratepy.protocols.postgres.binary import JSONB_VERSION, NUMERIC_NAN, POSTGRES_EPOCH_MS
+from cratepy.model.types import JSON_TEXT_KINDS, TEXT, DataType, type_oid
+from cratepy.protocols.postgres.binary import (
+    JSONB_VERSION,
+    LOWER_INCLUDED,
+    LOWER_INFINITE,
+    NUMERIC_NAN,
+    POSTGRES_EPOCH_MS,
+    RANGE_EMPTY,
+    UPPER_INCLUDED,
+    UPPER_INFINITE,
+)
 from cratepy.protocols.postgres.literals import date_ms, interval_value, ip_text, timestamp_ms, timetz_value
 from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.repeats import RepeatedColumn
@@ -45,8 +56,6 @@ _INT_RANGES: Final = {
     "regproc": (-(2**31), 2**32 - 1),
     "regtype": (-(2**31), 2**32 - 1),
 }
-#: The subscripts PostgreSQL prints in front of arrays that do not start at 1.
-_BOUNDS: Final = re.compile(r"\A(?:\[-?\d+:-?\d+\])+=")
 #: Printable ASCII without quotes, commas, backslashes and braces; blanks only inside.
 _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?: ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?:,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
@@ -193,6 +202,8 @@ def _text_value(data_type: DataType) -> Callable[[str], Any]:
         return lambda text: _text_array(text, decode, depth, leaf.kind)
     if kind in _INT_RANGES:
         return lambda text: _in_range(int(text), kind)
+    if data_type.named is not None:
+        return partial(constructed_value, source=TEXT, target=data_type, is_implicit=True)
     return _TEXT.get(kind, _same)
 
 
@@ -290,7 +301,7 @@ _TEXT: Final[dict[str, Callable[[str], Any]]] = {
 
 def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: str) -> list[Any]:
     """``{a,"b c",NULL,{…}}``; nested braces are further dimensions. ``[…]`` is JSON, which nested arrays print as."""
-    stripped = _BOUNDS.sub("", text.strip())
+    stripped = without_array_bounds(text)
     if stripped[:1] == "[":
         return _json_items(msgspec.json.decode(stripped, type=list), decode, depth, leaf_kind)
     if depth > ARRAY_DIMENSIONS_MAX:
@@ -382,10 +393,37 @@ def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
         return lambda data: _binary_array(data, leaf, depth)
     if kind == "byte":
         return lambda data: _in_range(_exactly(">h", data) if len(data) == 2 else _exactly(">b", data), "byte")
+    if kind == "enum":
+        return _text_decoder(data_type, 0)
+    if kind in ("composite", "range"):
+        return partial(_binary_composite if kind == "composite" else _binary_range, data_type)
     found = _BINARY.get(kind)
     if found is None:
         raise UnsupportedFeature(f"No binary input for parameters of type {data_type.name}")
     return found
+
+
+def _binary_composite(data_type: DataType, data: bytes) -> str:
+    """The number of attributes, then oid, length and bytes of each."""
+    if _SIZE_AT(data)[0] != len(data_type.attributes):
+        raise ValueError("attributes")
+    parts, position = [], 4
+    for field in data_type.attributes:
+        parts += _items(data, position + 4, 1, _binary_decoder(field.type, 0))
+        position += 8 + max(_SIZE_AT(data, position + 4)[0], 0)
+    # Read again, for the lengths and scales of the attributes.
+    return constructed_value(composite_text(parts, data_type), TEXT, data_type, is_implicit=True)
+
+
+def _binary_range(data_type: DataType, data: bytes) -> str:
+    flags = data[0]
+    if flags & RANGE_EMPTY:
+        return EMPTY
+    are_finite = not flags & LOWER_INFINITE, not flags & UPPER_INFINITE
+    items = iter(_items(data, 1, sum(are_finite), _binary_decoder(data_type.attributes[0].type, 0)))
+    lower, upper = (next(items) if is_finite else None for is_finite in are_finite)
+    text = range_text(Bounds(lower, upper, bool(flags & LOWER_INCLUDED), bool(flags & UPPER_INCLUDED)), data_type)
+    return constructed_value(text, TEXT, data_type, is_implicit=True)
 
 
 def _exactly(code: str, data: bytes) -> Any:
@@ -507,7 +545,7 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
     if not 0 < dimensions <= ARRAY_DIMENSIONS_MAX:
         raise ValueError("dimensions")
     sizes = [struct.unpack_from(">i", data, 12 + 8 * i)[0] for i in range(dimensions)]
-    element = PARAMETER_TYPES.get(element_oid)
+    element = leaf if leaf is not None and leaf.named is not None else PARAMETER_TYPES.get(element_oid)
     if element is None:
         raise ConversionError(f"Can't map PGType with oid={element_oid} to Crate type")
     if dimensions != depth:

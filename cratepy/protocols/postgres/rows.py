@@ -13,6 +13,7 @@ from typing import Any, Final
 from cratepy.model.relations import OutputColumn
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.encoder import column_formats
+from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
 
 _INT4 = struct.Struct(">i").pack
@@ -23,11 +24,14 @@ _NULL: Final = b"\xff\xff\xff\xff"
 class RowEncoder:
     """Encodes the rows of one result; ``formats`` as in Bind."""
 
-    def __init__(self, columns: Sequence[OutputColumn], formats: Sequence[int] = ()) -> None:
+    def __init__(
+        self, columns: Sequence[OutputColumn], formats: Sequence[int] = (), styles: Styles | None = None
+    ) -> None:
+        self.styles = styles
         self.formats = column_formats(formats, len(columns))
         self.columns = tuple(columns)
         self._encoders: list[Callable[[Any], bytes]] = [
-            binary_encoder(column.type) if code else text_encoder(column.type)
+            binary_encoder(column.type) if code else text_encoder(column.type, styles)
             for column, code in zip(columns, self.formats, strict=True)
         ]
 

@@ -13,8 +13,9 @@ import msgspec
 
 from cratepy.model.pg_types import procedure_text
 from cratepy.model.texts import interval_text, timetz_text
-from cratepy.model.types import DataType
+from cratepy.model.types import CONSTRUCTED_KINDS, INT2VECTOR, DataType
 from cratepy.protocols.postgres.oids import TYPE_NAMES_BY_OID
+from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.values import (
     date_text,
     double_text,
@@ -57,6 +58,7 @@ _ENCODERS: Final[dict[str, TextEncoder]] = {
     "json": str.encode,
     "jsonb": str.encode,
     "bytea": str.encode,
+    **dict.fromkeys(CONSTRUCTED_KINDS, str.encode),
     "time without time zone": str.encode,
     "timestamp with time zone": lambda value: timestamptz_text(value).encode(),
     "timestamp without time zone": lambda value: timestamp_text(value).encode(),
@@ -74,18 +76,22 @@ _ENCODERS: Final[dict[str, TextEncoder]] = {
 }
 
 
-def text_encoder(data_type: DataType) -> TextEncoder:
+def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncoder:
     """The encoder of values of a type."""
+    if data_type == INT2VECTOR:
+        return _ENCODERS["oidvector"]
     if data_type.kind == "array":
         element = data_type.element
         assert element is not None
         if element.kind in ("array", "geo_shape"):
             return json_bytes
-        encode_element = text_encoder(element)
+        encode_element = text_encoder(element, styles)
         return lambda value: _array(value, encode_element)
     if data_type.kind == "record":
         encoders = [text_encoder(field.type) for field in data_type.fields]
         return lambda value: _record(value, encoders)
+    if styles is not None and (write := styles.writer(data_type)) is not None:
+        return lambda value: write(value).encode()
     return _ENCODERS[data_type.kind]
 
 

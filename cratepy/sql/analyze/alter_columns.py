@@ -49,7 +49,7 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
             changed = with_column(table, replace(column, is_nullable=True))
         case "set_type":
             assert node.type is not None
-            changed = with_column(table, _widened(column_at(table, node.paths[0]), data_type(node.type)))
+            changed = with_column(table, _widened(column_at(table, node.paths[0]), data_type(context, node.type)))
         case "set_default" | "drop_default":
             changed = _with_default(context, node, table)
         case action:

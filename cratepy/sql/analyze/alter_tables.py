@@ -212,7 +212,7 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
                 # The object is made with its first part, as in CrateDB.
                 check_column_name(name)
                 known = ColumnDefinition(oid=0, name=name, type=object_of(()))
-            changed[name] = _with_part(known, written)
+            changed[name] = _with_part(context, known, written)
             indexes += part_index(context, written, part_path(name, *written.path))
             continue
         if table.column(written.name) is not None:
@@ -262,9 +262,9 @@ def _checks_of_new(
     return found
 
 
-def _with_part(column: ColumnDefinition, written: statement_tree.ColumnDef) -> ColumnDefinition:
+def _with_part(context: Context, column: ColumnDefinition, written: statement_tree.ColumnDef) -> ColumnDefinition:
     """The object column with one more part at ``o['a']['b']``."""
-    new_type = table_definitions.written_type(written)
+    new_type = table_definitions.written_type(context, written)
     return msgspec.structs.replace(column, type=_grown(column.type, written.path, Field(written.path[-1], new_type)))
 
 

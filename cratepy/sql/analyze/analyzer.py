@@ -145,6 +145,8 @@ def _statement(
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
             | statement_tree.SequenceNode()
+            | statement_tree.CreateTypeNode()
+            | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
         ):
             return ddl.define(context, node)

@@ -11,7 +11,10 @@ from cratepy.errors import (
 from cratepy.functions import registry
 from cratepy.functions.catalog import name_parts
 from cratepy.functions.numeric_bounds import bounded_argument
+from cratepy.functions.operators import array_depth
+from cratepy.functions.parsing import without_array_bounds
 from cratepy.functions.texts_of_literals import type_text
+from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.model.expressions import (
     Cast,
     Expression,
@@ -27,6 +30,8 @@ from cratepy.model.types import (
     REGCLASS,
     TEXT,
     DataType,
+    array_of,
+    innermost,
     object_of,
 )
 from cratepy.sql.analyze.typing import cast_to, data_type, exact_number
@@ -39,7 +44,7 @@ if TYPE_CHECKING:
 def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     if node.type.name in _BY_NAME and not node.type.depth:
         return a.call(_BY_NAME[node.type.name], [a.analyze(node.operand)], node)
-    target = data_type(node.type)
+    target = data_type(a.context, node.type)
     operand = a.analyze(node.operand)
     if target.kind == "undefined" and not (isinstance(operand, Literal) and operand.value is None):
         # No type of values: what is written stays what it is, and a parameter is the text that the client sends.
@@ -54,6 +59,8 @@ def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
             return operand
     if isinstance(operand, Parameter) and operand.type == OBJECT and target.kind in JSON_TEXT_KINDS:
         return cast_to(a.context, operand, target)
+    if target.element is not None and isinstance(operand, Literal) and operand.type == TEXT:
+        target = _with_dimensions(target, operand.value or "")
     if target == REGCLASS and isinstance(operand, Literal) and isinstance(operand.value, str):
         return _regclass(a, operand.value)
     if not node.is_try and (operand.type.kind, target.kind) in _BY_CATALOG:
@@ -75,7 +82,21 @@ def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
 #: Types that are only a way to write an oid or a name: the function that gives either (text → oid, oid → text).
 _BY_NAME: Final = {"regnamespace": "_regnamespace", "regrole": "_regrole"}
 #: Casts that need the relations of the cluster state.
-_BY_CATALOG: Final = {("regclass", "text"): "_regclass_text", ("text", "regclass"): "_regclass"}
+_BY_CATALOG: Final = {
+    ("regclass", "text"): "_regclass_text",
+    ("text", "regclass"): "_regclass",
+    ("regtype", "text"): "_regtype_text",
+    ("text", "regtype"): "_regtype",
+}
+
+
+def _with_dimensions(target: DataType, text: str) -> DataType:
+    """To PostgreSQL ``int[]`` is an array of any number of dimensions: the text tells how many."""
+    text = without_array_bounds(text)
+    braces = text[: len(text) - len(text.lstrip("{ "))].count("{")
+    for _ in range(array_depth(target), min(braces, ARRAY_DEPTH_MAX)) if innermost(target).kind != "object" else ():
+        target = array_of(target)
+    return target
 
 
 def _merged_target(source: DataType, target: DataType) -> DataType:

@@ -18,15 +18,17 @@ from cratepy.errors import (
     SQLParseError,
 )
 from cratepy.functions.analysis.catalog import BUILTIN_ANALYZERS
+from cratepy.model.catalog_objects import user_type
 from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER, SYSTEM_SCHEMAS, RelationName
 from cratepy.model.roles import Access, Permission
 from cratepy.model.schema import TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
-from cratepy.model.system_tables import SystemColumns, system_tables
+from cratepy.model.system_tables import SystemColumns, system_tables, with_postgres_types
 from cratepy.model.table_blocks import check_blocks, check_replication, spoken
 from cratepy.model.temporary import PG_TEMP, is_temporary
+from cratepy.model.types import DataType
 from cratepy.sql.analyze.similar import similar_names
 
 
@@ -64,6 +66,7 @@ def _index(state: ClusterState) -> _Index:
             *SYSTEM_SCHEMAS,
             DEFAULT_SCHEMA,
             *state.schemas,
+            *(known.name.schema for known in state.objects.values() if known.name.schema),
             *(name.schema for name in (*relations, *(one.name for one in state.sequences.values()))),
         }
     )
@@ -85,7 +88,15 @@ _PERMISSIONS: Final[dict[str, Permission]] = {
 class CatalogView:
     """The cluster state under a search path, as far as the user may know of it."""
 
-    def __init__(self, state: ClusterState, search_path: tuple[str, ...], user: str = SUPERUSER) -> None:
+    def __init__(
+        self,
+        state: ClusterState,
+        search_path: tuple[str, ...],
+        user: str = SUPERUSER,
+        *,
+        has_postgres_types: bool = False,
+    ) -> None:
+        self._has_postgres_types = has_postgres_types
         self.state = state
         self.search_path = search_path
         self.access = Access(state.roles, user)
@@ -129,6 +140,16 @@ class CatalogView:
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
                 return found
         return None
+
+    def candidates(self, parts: tuple[str, ...]) -> list[RelationName]:
+        """What a name may mean, in the order of the search path."""
+        schema, name = split_name(parts)
+        schema = self.temporary_schema or schema if schema == PG_TEMP else schema
+        return [RelationName(place, name) for place in ((schema,) if schema else self._path())]
+
+    def user_type(self, parts: tuple[str, ...]) -> DataType | None:
+        known = {user_type(kind).name: kind for kind in reversed(self.state.user_types())}
+        return next((known[name] for name in self.candidates(parts) if name in known), None)
 
     def sequence(self, parts: tuple[str, ...]) -> SequenceDefinition | None:
         schema, name = split_name(parts)
@@ -195,6 +216,8 @@ class CatalogView:
         if found is not None:
             return found
         columns = system_tables().get(name) if name.schema in SYSTEM_SCHEMAS else None
+        if columns is not None and self._has_postgres_types:
+            columns = with_postgres_types(columns)
         return SystemTable(name, columns) if columns is not None else None
 
     def _suggestion(self, schemas: tuple[str, ...], name: str) -> str:

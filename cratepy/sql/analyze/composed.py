@@ -13,8 +13,9 @@ from cratepy.errors import FunctionUnknown, SQLParseError
 from cratepy.functions.casts import to_json_value
 from cratepy.functions.conversions import can_cast
 from cratepy.model.expressions import Branch, Call, Case, Expression, InList, Literal
-from cratepy.model.types import ANY_JSON, BOOLEAN, TEXT, UNDEFINED, Field, array_of, object_of
-from cratepy.sql.analyze.typing import common, same_types, settled
+from cratepy.model.types import ANY_JSON, BOOLEAN, TEXT, UNDEFINED, Field, array_of, object_of, row_of, unbounded
+from cratepy.sql.analyze.storable import check_composite
+from cratepy.sql.analyze.typing import cast_to, common, same_types, settled
 from cratepy.sql.parse import tree
 
 if TYPE_CHECKING:
@@ -46,6 +47,14 @@ def array_node(a: ExpressionAnalyzer, node: tree.ArrayNode) -> Expression:
     if all(isinstance(item, Literal) for item in items):
         return Literal([item.value for item in items if isinstance(item, Literal)], array_of(element))
     return Call("_array", items, array_of(element))
+
+
+def row_node(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
+    analyzed = map(a.analyze, node.items)
+    parts = tuple(cast_to(a.context, part, TEXT) if part.type in (UNDEFINED, ANY_JSON) else part for part in analyzed)
+    kind = row_of(unbounded(part.type) for part in parts)
+    check_composite(kind)
+    return Call("_row", parts, kind) if parts else Literal("()", kind)
 
 
 def listed(a: ExpressionAnalyzer, node: tree.InItems) -> InList:

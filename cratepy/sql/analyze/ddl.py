@@ -43,6 +43,7 @@ from cratepy.sql.analyze.queries import analyze_query
 from cratepy.sql.analyze.sequences import create_or_restart, drop_sequences
 from cratepy.sql.analyze.settings import constant, optimize_option
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
+from cratepy.sql.analyze.user_types import add_label, create_type, drop_types
 from cratepy.sql.parse import statement_tree
 
 _Node = (
@@ -57,6 +58,8 @@ _Node = (
     | statement_tree.RefreshNode
     | statement_tree.OptimizeNode
     | statement_tree.SequenceNode
+    | statement_tree.CreateTypeNode
+    | statement_tree.AddLabelNode
     | statement_tree.CommentNode
 )
 
@@ -87,6 +90,10 @@ def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
                 if isinstance(altered, ResizePlan | ConstraintPlan | NoOperationPlan)
                 else _command(altered, "ALTER")
             )
+        case statement_tree.CreateTypeNode():
+            return _command(create_type(context, node), "CREATE")
+        case statement_tree.AddLabelNode():
+            return _command(add_label(context, node), "ALTER")
         case statement_tree.CommentNode():
             return _direct(_comment(context, node), "COMMENT")
         case statement_tree.SequenceNode():
@@ -189,6 +196,8 @@ def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStat
             return _drop_table(context, node)
         case "sequence":
             return _command(drop_sequences(context, node), "DROP")
+        case "type":
+            return _command(drop_types(context, node), "DROP")
         case "view":
             return _drop_view(context, node)
         case _:

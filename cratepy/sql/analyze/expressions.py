@@ -48,6 +48,7 @@ from cratepy.sql.analyze.composed import (
     object_node,
     row_alternatives,
     row_comparison,
+    row_node,
 )
 from cratepy.sql.analyze.constants import (
     bits_node,
@@ -64,7 +65,7 @@ from cratepy.sql.analyze.constants import (
 )
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.naming import printed
-from cratepy.sql.analyze.parts import field_node, slice_node, subscript_node
+from cratepy.sql.analyze.parts import attribute, field_node, slice_node, subscript_node
 from cratepy.sql.analyze.scope import Scope
 from cratepy.sql.analyze.typing import appendable, cast_to, common, comparable, filled_up, resolved, settled
 from cratepy.sql.parse import tree
@@ -216,6 +217,8 @@ def _binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         left, right = right, left
     if operator in _JSON_OPERATORS or (operator == "-" and left.type == JSONB):
         return a.call(f"op_{operator}", [left, right], node)
+    if {left.type.kind, right.type.kind} == {"range", "text"} and operator != "||":
+        left, right = comparable(a.context, left, right)
     if operator in _COMPARISONS:
         return compare(a, operator, left, right, node)
     if left.type.kind == "undefined" or right.type.kind == "undefined":
@@ -273,7 +276,11 @@ def negated(expression: Expression, is_negated: bool) -> Expression:
 
 
 def _is_null(a: ExpressionAnalyzer, node: tree.IsNull) -> Expression:
-    return negated(Call("op_isnull", (settled(a.analyze(node.operand)),), BOOLEAN), node.is_negated)
+    """A row is NULL if all its attributes are, and NOT NULL if none is."""
+    operand = settled(a.analyze(node.operand))
+    count = len(operand.type.attributes) if operand.type.kind == "composite" else 0
+    parts = [attribute(operand, place) for place in range(count)] or [operand]
+    return balanced("op_and", [negated(Call("op_isnull", (part,), BOOLEAN), node.is_negated) for part in parts])
 
 
 def _is_truth(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expression:
@@ -304,10 +311,6 @@ def _in_items(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     if isinstance(node.operand, tree.RowNode):
         return negated(a.analyze(row_alternatives(node.operand, node.items)), node.is_negated)
     return negated(listed(a, node), node.is_negated)
-
-
-def _row(_a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
-    raise UnsupportedFeature(f"Row values are not supported: {printed(node)}")
 
 
 def _like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
@@ -412,7 +415,7 @@ _HANDLERS: Final[dict[type, Callable[[ExpressionAnalyzer, Any], Expression]]] = 
     tree.FieldOf: field_node,
     tree.ArrayNode: array_node,
     tree.ObjectNode: object_node,
-    tree.RowNode: _row,
+    tree.RowNode: row_node,
     tree.ScalarSubquery: _subquery,
     tree.ArraySubquery: _subquery,
     tree.ExistsNode: _subquery,

@@ -52,7 +52,7 @@ def with_generated(
             check_storable(kind)
         else:
             cast_to(context, expression, kind)
-        sql = stored_text(tree_node, text, first_name_offset(tree_node, text))
+        sql = stored_text(context, tree_node, text, first_name_offset(tree_node, text))
         columns[place] = msgspec.structs.replace(
             columns[place], type=kind, generated_sql=sql, generated_shown=printed(tree_node)
         )

@@ -60,7 +60,7 @@ def part_index(context: Context, part: statement_tree.ColumnDef, path: str) -> l
     from cratepy.sql.analyze.table_definitions import written_type  # definitions hold indexes and indexes need types
 
     if part.index in ("fulltext", "off") and part.type is not None:
-        kind = written_type(part)
+        kind = written_type(context, part)
         index, analyzer = column_index(context, part, kind)
         if index == "fulltext":
             return [IndexDefinition(oid=0, name=path, columns=(path,), analyzer=analyzer)]

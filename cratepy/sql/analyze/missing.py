@@ -33,7 +33,7 @@ def _error(context: Context, node: statement_tree.MissingObject) -> CrateError:
         case "server":
             return ResourceUnknown(f"Server `{name}` not found")
         case "function":
-            types = ", ".join(data_type(written).name for written in node.types)
+            types = ", ".join(data_type(context, written).name for written in node.types)
             return UserFunctionUnknown(
                 f"Cannot resolve user defined function: '{context.catalog.new_name(node.name)}({types})'"
             )

@@ -245,7 +245,7 @@ def canonical_type_text(written: tree.TypeName) -> str:
     known = TYPE_NAMES.get(written.name)
     if known is None:
         return written.name.upper()
-    name = known.kind.upper()
+    name = (known.name if known.named else known.kind).upper()
     if written.arguments:
         name += f"({', '.join(str(argument) for argument in written.arguments)})"
     if known.kind == "object":

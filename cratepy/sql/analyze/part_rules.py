@@ -56,7 +56,7 @@ def part_defaults(context: Context, columns: tuple[statement_tree.ColumnDef, ...
     from cratepy.sql.analyze.table_definitions import default_text, written_type  # definitions hold part rules
 
     return tuple(
-        PartDefault(path, default_text(context, path, part.default, written_type(part)))
+        PartDefault(path, default_text(context, path, part.default, written_type(context, part)))
         for path, part in parts_of(columns)
         if part.default is not None
     )

@@ -18,6 +18,7 @@ from cratepy.model.expressions import (
 )
 from cratepy.model.types import (
     ANY_JSON,
+    INT2VECTOR,
     INTEGER,
     TEXT,
     UNDEFINED,
@@ -73,12 +74,21 @@ def _column_of_document(a: ExpressionAnalyzer, node: tree.Subscript) -> Expressi
 
 def field_node(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
     base = a.analyze(node.base)
+    if base.type.kind == "composite":
+        names = [field.name for field in base.type.attributes]
+        if node.field not in names:
+            raise ColumnUnknown(f"The type {base.type.name} has no attribute `{node.field}`")
+        return attribute(base, names.index(node.field))
     if base.type.kind == "record":
         part = base.type.field(node.field)
         if part is None:
             raise ColumnUnknown(f"The record {printed(node.base)} does not contain the field `{node.field}`")
         return Call("subscript", (base, Literal(node.field, TEXT)), part)
     return _part_of(a, base, Literal(node.field, TEXT), node)
+
+
+def attribute(row: Expression, place: int) -> Expression:
+    return Call("_attribute", (row, Literal(place, INTEGER)), row.type.attributes[place].type)
 
 
 def _part_of(a: ExpressionAnalyzer, base: Expression, index: Expression, node: Node) -> Expression:
@@ -108,6 +118,8 @@ def _part_of(a: ExpressionAnalyzer, base: Expression, index: Expression, node: N
         if kind == "object" and isinstance(index, Literal):
             part = _declared_part(a, base.type, str(index.value), base, node)
         return Call("subscript", (base, index), part)
+    if base.type == INT2VECTOR:
+        index = a.call("op_+", [index, Literal(1, INTEGER)], node)
     if base.type == ANY_JSON:
         base = cast_to(a.context, base, array_of(ANY_JSON))
     return a.call("subscript", [base, index], node)

@@ -76,6 +76,8 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
             | statement_tree.SequenceNode()
+            | statement_tree.CreateTypeNode()
+            | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
         ):
             pass  # where their relations are found, or the schema of a new one

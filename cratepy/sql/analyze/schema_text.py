@@ -12,13 +12,14 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.model import partitions
+from cratepy.model.catalog_objects import user_type
 from cratepy.model.expressions import Expression, Literal
 from cratepy.model.names import quoted_name
 from cratepy.model.relations import Item, PartitionColumn
 from cratepy.model.schema import ColumnDefinition, PartDefault, TableDefinition
 from cratepy.model.search import part_path
 from cratepy.model.subcolumns import split_path
-from cratepy.model.types import BOOLEAN, DataType
+from cratepy.model.types import BOOLEAN, TYPE_NAMES, DataType
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.naming import printed
@@ -27,6 +28,8 @@ from cratepy.sql.analyze.sequences import is_numbered
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
+from cratepy.sql.parse.queries import parse_qualified_name
+from cratepy.sql.parse.tokens import cursors
 
 _PIECES: Final = re.compile(r"""'(?:[^']|'')*'|(?P<word>[A-Za-z_][\w@$]*|"(?:[^"]|"")*")""")
 #: Before a stored text, to make a statement of it.
@@ -34,7 +37,7 @@ _SELECT: Final = "SELECT "
 _IDENTIFIER: Final = re.compile(r'[A-Za-z_][\w@$]*|"(?:[^"]|"")*"')
 
 
-def stored_text(node: tree.Node, text: str, start: int) -> str:
+def stored_text(context: Context, node: tree.Node, text: str, start: int) -> str:
     """The expression's text with column names quoted. ``start`` is where the text begins in the statement."""
     pieces: list[str] = []
     place = 0
@@ -47,7 +50,27 @@ def stored_text(node: tree.Node, text: str, start: int) -> str:
         pieces.append(word if word[0] == '"' else f'"{word.lower()}"')
         place = found.end()
     pieces.append(text[place:])
-    return _without_outer_parentheses("".join(pieces))
+    return _with_full_names(context, _without_outer_parentheses("".join(pieces)))
+
+
+def _with_full_names(context: Context, text: str) -> str:
+    """The text with the schemas of what users have defined, so that it means the same under every search path."""
+    (cursor,) = cursors(text)
+    pieces, place, previous = [], 0, ""
+    while cursor.key:
+        if not cursor.is_name():
+            previous = cursor.key
+            cursor.advance()
+            continue
+        start, parts = cursor.start, parse_qualified_name(cursor)
+        is_type = previous in ("::", "as") and parts[-1] not in TYPE_NAMES
+        kind = context.catalog.user_type(parts) if is_type else None
+        found = None if kind is None else user_type(kind)
+        if found is not None:
+            pieces += [text[place:start], found.sql_name]
+            place = start + len(cursor.snippet(start, cursor.index))
+        previous = ""
+    return "".join(pieces) + text[place:]
 
 
 def names_in(text: str) -> frozenset[str]:

@@ -70,7 +70,7 @@ def create_or_restart(context: Context, node: statement_tree.SequenceNode) -> Pl
         check_relation_name(name)
         if is_temporary(name.schema):
             raise UnsupportedFeature("A sequence cannot be temporary")
-        options = _options(clauses, BIGINT if clauses.type is None else data_type(clauses.type))
+        options = _options(clauses, BIGINT if clauses.type is None else data_type(context, clauses.type))
         return CommandPlan(command=CreateSequence(name=name, options=options, if_not_exists=node.is_optional))
     if node.is_optional and context.catalog.sequence(node.name) is None:
         return NoOperationPlan()

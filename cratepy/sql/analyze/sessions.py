@@ -83,7 +83,10 @@ def direct(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             return _plan(ScriptPlan(texts=node.texts, are_independent=node.are_independent), node.tag)
         case statement_tree.PrepareNode():
             return _plan(
-                PreparePlan(name=node.name, types=tuple(map(data_type, node.types)), text=node.text), "PREPARE"
+                PreparePlan(
+                    name=node.name, types=tuple(data_type(context, written) for written in node.types), text=node.text
+                ),
+                "PREPARE",
             )
         case statement_tree.ExecuteNode():
             a = ExpressionAnalyzer(context, Scope(), place="EXECUTE")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from cratepy.errors import OperationOnInaccessibleRelation
+from cratepy.model.catalog_objects import user_type
 from cratepy.model.expressions import Literal
 from cratepy.model.names import SYSTEM_SCHEMAS, quoted_name
 from cratepy.model.plan import ShowPlan
@@ -210,6 +211,8 @@ def type_text(
         return f"NUMERIC({kind.precision}{scale})"
     if kind.kind == "float_vector" and kind.length is not None:
         return f"FLOAT_VECTOR({kind.length})"
+    if kind.kind in ("enum", "composite"):
+        return user_type(kind).sql_name
     return kind.name.upper()
 
 

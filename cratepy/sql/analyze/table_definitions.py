@@ -54,7 +54,7 @@ from cratepy.sql.parse import statement_tree, tree
 
 #: What a geo_shape may be indexed with in CrateDB. There is no such index here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
-_NO_KEY: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb"})
+_NO_KEY: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb", "composite"})
 
 
 def create_table(context: Context, node: statement_tree.CreateTableNode) -> CommandPlan:
@@ -115,14 +115,14 @@ def _with_indexes(
 # --- columns ---------------------------------------------------------------------------------------------------------
 
 
-def written_type(written: statement_tree.ColumnDef) -> DataType:
+def written_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
     """The type of a column that may be stored. Raises SQLParseError, UnsupportedFeature."""
     if written.type is None:
         raise SQLParseError(
             f"Column [{written.name}]: data type needs to be provided or column should be defined as a generated "
             "expression"
         )
-    result = data_type(written.type)
+    result = data_type(context, written.type)
     check_storable(result)
     return result
 
@@ -139,7 +139,7 @@ def column_definition(
     if written.generated is not None and written.type is None:
         kind = UNDEFINED
     else:
-        kind = written_type(written)
+        kind = written_type(context, written)
     index, analyzer = column_index(context, written, kind)
     index_options: tuple[tuple[str, str], ...] = ()
     if kind.kind == "geo_shape" and written.index in _SHAPE_TREES:
@@ -191,7 +191,7 @@ def default_text(context: Context, name: str, default: tuple[tree.Node, str], ki
             f"Maybe you wanted to use a string literal with single quotes instead: '{column}'"
         ) from error
     cast_to(context, expression, kind)
-    return stored_text(node, text, 0)
+    return stored_text(context, node, text, 0)
 
 
 def _checks(
@@ -223,7 +223,7 @@ def check_constraints(
                     f"CHECK constraint on column `{column}` cannot refer to column `{part.name}`. "
                     "Use full path to refer to a sub-column or a table check constraint instead"
                 )
-        sql = stored_text(tree_node, text, first_name_offset(tree_node, text))
+        sql = stored_text(context, tree_node, text, first_name_offset(tree_node, text))
         found.append(CheckConstraint(name or _check_name(definition.name, column, sql), sql))
     names = [check.name for check in found]
     for name in names:

@@ -79,7 +79,7 @@ def dynamic_type(kind: DataType) -> DataType:
     if kind.kind in ("undefined", "object"):
         # What is in an object is told by the objects.
         return UNDEFINED
-    if kind.kind in ("bytea", "json", "jsonb"):
+    if kind.kind in ("bytea", "json", "jsonb") or kind.named is not None:
         raise UnsupportedFeature(f"A column of type `{kind.name}` has to be declared")
     check_storable(kind)
     return kind

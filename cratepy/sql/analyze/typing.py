@@ -50,22 +50,25 @@ _LENGTH_MAX: Final = 2**31 - 1
 _WITH_LENGTH: Final = frozenset({"text", "character", "bit", "float_vector"})
 
 
-def data_type(written: TypeName) -> DataType:
+def data_type(context: Context, written: TypeName) -> DataType:
     """The type a name stands for. Raises SQLParseError."""
-    result = _scalar_type(written)
+    result = _scalar_type(context, written)
     for _ in range(written.depth):
         result = array_of(result)
     return result
 
 
-def _scalar_type(written: TypeName) -> DataType:
+def _scalar_type(context: Context, written: TypeName) -> DataType:
     name = written.name if not written.is_quoted else f'"{written.name}"'
     known = TYPE_NAMES.get(name) or TYPE_NAMES.get(written.name)
+    known = known or context.catalog.user_type((written.schema, written.name) if written.schema else (written.name,))
+    if known is None and written.name.startswith("_") and written.name[1:] in TYPE_NAMES:
+        return array_of(_scalar_type(context, msgspec.structs.replace(written, name=written.name[1:])))
     if known is None or written.name == "undefined":
         raise SQLParseError(f"Cannot find data type: {written.name}")
     arguments = written.arguments
     if known.kind == "object":
-        fields = tuple(Field(column.name, _part_type(column)) for column in written.columns or ())
+        fields = tuple(Field(column.name, _part_type(context, column)) for column in written.columns or ())
         return object_of(fields, written.policy or "dynamic")
     if not arguments:
         return known
@@ -103,14 +106,14 @@ def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
     return DataType(known.kind, length=length)
 
 
-def _part_type(column: ColumnDef) -> DataType:
+def _part_type(context: Context, column: ColumnDef) -> DataType:
     if column.identity is not None:
         raise UnsupportedFeature(f"Part {column.name} of an object cannot have a sequence")
     if column.type is None:
         raise SQLParseError(
             f"Column [{column.name}]: data type needs to be provided or column should be defined as a generated expression"
         )
-    return data_type(column.type)
+    return data_type(context, column.type)
 
 
 # --- implicit casts --------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from typing import Any
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.search import part_path
+from cratepy.model.types import TYPE_NAMES, UNDEFINED
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.expressions import parse_expression, parse_list, parse_value
 from cratepy.sql.parse.queries import parse_qualified_name
@@ -62,6 +63,10 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
                     note_unique(cursor, f"({name})")
                 else:
                     uniques.append([name])
+            if parts.get("identity") == "always" and not _is_integer(written):
+                # No sequence fills such a column: ``identity`` is the name of another one.
+                del parts["identity"]
+                parts["generated"] = tree.Name(("identity",)), '"identity"'
             if path and "identity" in parts:
                 raise UnsupportedFeature(f"A part of object {name} cannot have a sequence")
             return ColumnDef(name=name, type=written, checks=tuple(checks), path=tuple(path), **parts)
@@ -121,6 +126,10 @@ def _constraint(
     else:
         return take_reference(cursor)
     return True
+
+
+def _is_integer(written: tree.TypeName | None) -> bool:
+    return written is not None and not written.depth and TYPE_NAMES.get(written.name, UNDEFINED).is_integer
 
 
 def _identity(cursor: Cursor) -> str | None:

@@ -28,7 +28,6 @@ _NEEDLESS: Final = {
 }
 #: Kinds of objects → what to use instead.
 _LACKING: Final = {
-    "type": "use TEXT with a CHECK for an enum, an OBJECT for a composite type, two columns for a range",
     "domain": "use the base type with a CHECK",
     "extension": "all functions are built in",
     "trigger": "use a generated column",

@@ -515,6 +515,24 @@ class SequenceNode(msgspec.Struct, frozen=True, kw_only=True):
     is_optional: bool = False
 
 
+class CreateTypeNode(msgspec.Struct, frozen=True, kw_only=True):
+    """An enum has ``labels``, a composite type ``attributes``."""
+
+    name: tuple[str, ...]
+    labels: tuple[str, ...] | None = None
+    attributes: tuple[tuple[str, TypeName], ...] = ()
+
+
+class AddLabelNode(msgspec.Struct, frozen=True, kw_only=True):
+    """ALTER TYPE … ADD VALUE, before or after its ``neighbour``."""
+
+    name: tuple[str, ...]
+    label: str
+    if_not_exists: bool
+    neighbour: str | None
+    is_before: bool
+
+
 ReplicationStatement = (
     PublicationNode | CreateSubscriptionNode | AlterSubscriptionNode | DropReplicationNode | ReadPublicationNode
 )
@@ -567,6 +585,8 @@ Statement = (
     | PrepareNode
     | ExecuteNode
     | SequenceNode
+    | CreateTypeNode
+    | AddLabelNode
     | ReplicationStatement
 )
 

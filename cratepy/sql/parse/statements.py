@@ -52,6 +52,7 @@ from cratepy.sql.parse.snapshots import (
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import Cursor
 from cratepy.sql.parse.tree import Node
+from cratepy.sql.parse.user_types import parse_alter_type, parse_create_type
 
 
 def parse_statement(cursor: Cursor) -> Statement:
@@ -100,6 +101,8 @@ def _create(cursor: Cursor) -> Statement:
         return statement_tree.CreateSchemaNode(name=parse_qualified_name(cursor), if_not_exists=if_not_exists)
     if not or_replace and cursor.take("sequence"):
         return parse_create_sequence(cursor)
+    if not or_replace and cursor.take("type"):
+        return parse_create_type(cursor)
     if not or_replace and cursor.take("analyzer"):
         return parse_create_analyzer(cursor)
     if not or_replace and cursor.take("repository"):
@@ -206,7 +209,7 @@ def _drop(cursor: Cursor) -> Statement:
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":
         cursor.advance()
         return parse_drop_role(cursor)
-    if cursor.key not in ("table", "view", "schema", "sequence"):
+    if cursor.key not in ("table", "view", "schema", "sequence", "type"):
         cursor.rewind(start)
         missing = parse_missing(cursor)
         return missing if missing is not None else _refused(cursor, start)
@@ -229,6 +232,8 @@ def _alter(cursor: Cursor) -> Statement:
     cursor.advance()
     if cursor.take("sequence"):
         return parse_alter_sequence(cursor)
+    if cursor.take("type"):
+        return parse_alter_type(cursor)
     if cursor.take("cluster"):
         return parse_alter_cluster(cursor)
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":

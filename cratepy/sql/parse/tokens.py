@@ -8,7 +8,8 @@ on the tokens so that no recursion over hostile text ever starts.
 from __future__ import annotations
 
 import re
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeVar
 
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex
@@ -22,6 +23,7 @@ NUMBER: Final = "0"
 PARAMETER: Final = "$"
 BITS: Final = "b'"
 END: Final = ""
+_Item = TypeVar("_Item")
 
 #: CrateDB reserves more words than the grammar needs. PostgreSQL's clients do not quote those: pandas has a column ``index``.
 _NO_NAMES: Final = RESERVED - {"index", "input", "function", "directory", "costs", "called", "returns", "first", "last"}
@@ -161,6 +163,16 @@ class Cursor:
 
     def signed_integer(self) -> int:
         return -self.integer() if self.take("-") else self.integer()
+
+    def listed(self, parse: Callable[[], _Item]) -> tuple[_Item, ...]:
+        """Any number of items in parentheses, with commas between them."""
+        items: list[_Item] = []
+        self.expect("(")
+        while not self.take(")"):
+            if items:
+                self.expect(",")
+            items.append(parse())
+        return tuple(items)
 
     def snippet(self, start: int, end_index: int) -> str:
         """The source from a position to just before a token."""

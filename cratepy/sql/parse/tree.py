@@ -23,6 +23,7 @@ class TypeName(msgspec.Struct, frozen=True):
     columns: tuple[ColumnDef, ...] | None = None
     policy: str | None = None
     is_quoted: bool = False
+    schema: str | None = None
 
 
 # --- expressions -----------------------------------------------------------------------------------------------------

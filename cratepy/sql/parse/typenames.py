@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.model.types import TYPE_NAMES
+from msgspec.structs import replace
+
+from cratepy.model.types import RANGES, TYPE_NAMES
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import NUMBER, QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import TypeName
@@ -14,6 +16,7 @@ TYPE_WORDS: Final = frozenset(name.split(" ")[0] for name in TYPE_NAMES if name[
     "interval",
     "object",
     "unknown",
+    *RANGES,
 }
 
 
@@ -39,9 +42,7 @@ def parse_type(cursor: Cursor) -> TypeName:
         cursor.advance()
         element = parse_type(cursor)
         cursor.expect(")")
-        written = TypeName(
-            element.name, element.arguments, element.depth + 1, element.columns, element.policy, element.is_quoted
-        )
+        written = replace(element, depth=element.depth + 1)
     elif cursor.key == "object":
         cursor.advance()
         written = _object_type(cursor)
@@ -52,16 +53,15 @@ def parse_type(cursor: Cursor) -> TypeName:
         cursor.advance()
         cursor.advance()
         depth += 1
-    if depth == written.depth:
-        return written
-    return TypeName(written.name, written.arguments, depth, written.columns, written.policy, written.is_quoted)
+    return replace(written, depth=depth)
 
 
 def _plain_type(cursor: Cursor) -> TypeName:
     is_quoted = cursor.key == QUOTED
     name = cursor.any_word()
-    while cursor.key == ".":
-        cursor.advance()
+    schema = None
+    while cursor.take("."):
+        schema = name
         is_quoted = cursor.key == QUOTED
         name = cursor.any_word()
     if not is_quoted:
@@ -75,7 +75,7 @@ def _plain_type(cursor: Cursor) -> TypeName:
         cursor.expect(")")
         if name in ("timestamp", "time"):
             name = _words(cursor, name)
-    return TypeName(name, tuple(arguments), is_quoted=is_quoted)
+    return TypeName(name, tuple(arguments), is_quoted=is_quoted, schema=schema)
 
 
 def _words(cursor: Cursor, name: str) -> str:

@@ -23,6 +23,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.model.catalog_objects import CatalogObject
 from cratepy.model.names import RelationName
 from cratepy.model.roles import Role
 from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
@@ -82,6 +83,7 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     roles: tuple[Role, ...] = ()
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     settings: dict[str, SettingValue] = {}
+    objects: tuple[CatalogObject, ...] = ()
 
 
 #: Made once and here: see :mod:`cratepy.storage.manifest`.

@@ -30,9 +30,11 @@ const clients = {
   },
   async sequelize() {
     const { Sequelize, JSONB, BLOB, DATE } = require("sequelize");
-    const db = new Sequelize(url, { logging: false, schema: "doc", pool: { max: 1 } });
+    const dialectOptions = { options: "-c catalog_types=postgres" };
+    const db = new Sequelize(url, { logging: false, schema: "doc", pool: { max: 1 }, dialectOptions });
     const Thing = db.define("thing", { data: JSONB, raw: BLOB, seen: DATE }, { timestamps: false });
-    await db.getQueryInterface().createTable("things", Thing.getAttributes());
+    await db.sync();
+    await db.sync();
     await Thing.create(row);
     deepEqual(await Thing.findAll({ where: { data: { [Sequelize.Op.contains]: row.data } }, raw: true }), stored);
   },

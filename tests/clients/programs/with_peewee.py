@@ -4,7 +4,7 @@ import os
 
 import peewee
 
-db = peewee.PostgresqlDatabase(os.environ["DSN"])
+db = peewee.PostgresqlDatabase(os.environ["DSN"], options="-c catalog_types=postgres")
 
 
 class Note(db.Model):
@@ -25,3 +25,4 @@ assert [(column.name, column.primary_key) for column in db.get_columns("note", "
     ("body", False),
 ]
 assert db.get_primary_keys("note", "doc") == ["id"]
+assert [index.columns for index in db.get_indexes("note", "doc")] == [["id"]]

@@ -20,7 +20,7 @@ from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.functions.conversions import can_cast
 from cratepy.functions.evaluate import value_of
 from cratepy.functions.registry import SCALARS, resolve
-from cratepy.functions.signatures import Declaration
+from cratepy.functions.signatures import CONSTRUCTED, Declaration
 from cratepy.model.arrow import from_arrow
 from cratepy.model.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan import StatementContext
@@ -111,6 +111,8 @@ def calls() -> Iterator[tuple[Declaration, tuple[DataType, ...], DataType]]:
         if not declaration.is_deterministic:
             continue
         for signature in declaration.signatures:
+            if CONSTRUCTED in signature.parameters:
+                continue  # held against PostgreSQL in tests/postgres/scripts
             variables = any(p.kind.startswith("$") for p in signature.parameters)
             for kind in KINDS if variables else (TEXT,):
                 types = tuple(kind if p.kind.startswith("$") else p for p in signature.parameters)

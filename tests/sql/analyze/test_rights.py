@@ -24,7 +24,7 @@ from tests.sql.analyze.helpers import TABLES, analysis, with_tables
 
 USER = "eve"
 VIEW = ViewDefinition(name=RelationName("doc", "v"), oid=9, sql="SELECT id FROM t", owner="crate")
-_WITH_ANALYZER = with_tables("CREATE ANALYZER a (TOKENIZER standard)", state=TABLES)
+_WITH_ANALYZER = with_tables("CREATE ANALYZER a (TOKENIZER standard)", "CREATE TYPE e AS ENUM ()", state=TABLES)
 REPOSITORY = Repository(name="r", type="fs", settings={"location": "r"})
 SUBSCRIPTION = Subscription(
     id="1", name="s", owner=USER, address=publisher_address("crate://localhost?user=u"), publications=("p",)
@@ -68,6 +68,9 @@ NEEDS = {
     "COMMENT ON TABLE t IS 'x'": "DDL doc.t",
     "COMMENT ON VIEW v IS 'x'": "DDL doc.v",
     "CREATE SEQUENCE n": "DDL doc",
+    "CREATE TYPE n AS (e e)": "DDL doc",
+    "ALTER TYPE e ADD VALUE 'a'": "DDL doc",
+    "DROP TYPE e": "DDL doc",
     "SELECT pg_table_size(1)": "",
     # The session compiles what these stand for: see tests/postgres/test_differences.py.
     "DROP TABLE t, u": "",

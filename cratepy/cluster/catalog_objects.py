@@ -1,0 +1,84 @@
+"""Commands about :mod:`cratepy.model.catalog_objects`, applied to the cluster state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.cluster.table_commands import with_definitions
+from cratepy.errors import DependentObjects, DuplicateObject, SQLParseError
+from cratepy.model.catalog_objects import CatalogObject, UserType, user_types_in
+from cratepy.model.schema import TableDefinition
+from cratepy.model.state import ClusterState
+from cratepy.model.types import DataType, Field, array_of, type_oid
+
+
+def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists: str) -> ClusterState:
+    """See :class:`PutObjects`."""
+    made = dict(state.objects)
+    for new in objects:
+        if new.key in made and if_exists == "fail":
+            raise DuplicateObject(f"The {new.key} already exists")
+        if new.key not in made or if_exists == "replace":
+            made[new.key] = new
+    if len(made) > limits.CATALOG_OBJECTS_MAX:
+        raise SQLParseError(f"A cluster has at most {limits.CATALOG_OBJECTS_MAX} types, functions and foreign objects")
+    labels = _labels(state, objects)
+    for key, known in made.items():
+        if isinstance(known, UserType):
+            made[key] = replace(known, type=_relabelled(known.type, labels))
+    for table in state.tables.values() if labels else ():
+        columns = tuple(replace(c, type=_relabelled(c.type, labels)) for c in table.definition.columns)
+        if columns != table.definition.columns:
+            state = with_definitions(state, (replace(table.definition, columns=columns),))
+    return state if made == state.objects else replace(state, objects=made)
+
+
+def _labels(state: ClusterState, new: Sequence[CatalogObject]) -> dict[int, tuple[str, ...]]:
+    """By oid, every label that any copy of an enum has: rows may hold it. The copy with the most labels gives the order."""
+    used = [kind for known in (*new, *state.objects.values()) for kind in known.types]
+    used += [column.type for table in state.tables.values() for column in table.definition.columns]
+    copies = dict.fromkeys(kind.named for outer in used for kind in user_types_in(outer) if kind.named)
+    found: dict[int, tuple[str, ...]] = {}
+    for named in sorted(copies, key=lambda named: -len(named.labels)):
+        found[named.oid] = tuple(dict.fromkeys(found.get(named.oid, ()) + named.labels))
+    return found
+
+
+def _relabelled(data_type: DataType, labels: dict[int, tuple[str, ...]]) -> DataType:
+    if data_type.element is not None:
+        return array_of(_relabelled(data_type.element, labels))
+    named = data_type.named
+    if named is None or named.oid not in labels:
+        return data_type
+    attributes = tuple(Field(field.name, _relabelled(field.type, labels)) for field in named.attributes)
+    return replace(data_type, named=replace(named, labels=labels[named.oid], attributes=attributes))
+
+
+def drop_objects(state: ClusterState, objects: Sequence[CatalogObject]) -> ClusterState:
+    """See :class:`DropObjects`."""
+    keys = {known.key for known in objects}
+    if not keys.isdisjoint(state.objects):
+        state = replace(state, objects={key: known for key, known in state.objects.items() if key not in keys})
+    for dropped in objects:
+        if user := next(_users(state, dropped), None):
+            raise DependentObjects(f"Cannot drop {dropped.key}. It is in use by {user}")
+    return state
+
+
+def _users(state: ClusterState, used: CatalogObject) -> Iterator[str]:
+    def is_in(outer: DataType) -> bool:
+        return isinstance(used, UserType) and type_oid(used.type) in map(type_oid, user_types_in(outer))
+
+    for table in (table.definition for table in state.tables.values() if table.definition.is_relation):
+        yield from (f"column '{c.name}' of table '{table.name}'" for c in table.columns if is_in(c.type))
+        yield from (f"{place} of table '{table.name}'" for place, text in _expressions(table) if used.sql_name in text)
+    yield from (key for key, known in state.objects.items() if any(map(is_in, known.types)))
+
+
+def _expressions(table: TableDefinition) -> Iterator[tuple[str, str]]:
+    yield from ((f"column '{c.name}'", c.generated_sql or c.default_sql or "") for c in table.columns)
+    yield from ((f"column '{part.path}'", part.sql) for part in table.part_defaults)
+    yield from ((f"constraint '{check.name}'", check.sql) for check in table.checks)

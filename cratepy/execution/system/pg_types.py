@@ -1,0 +1,82 @@
+"""Rows of pg_type, pg_enum and pg_range: the built-in types of ``pg_types.txt``, and those that users have defined."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Any, Final
+
+from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.oids import SUPERUSER_OID, procedure_oid, schema_oid
+from cratepy.model.pg_types import pg_type_facts
+from cratepy.model.types import RANGES, DataType, type_oid
+
+#: Types that have a collation, and the preferred types of their categories.
+_COLLATED: Final = frozenset({"text", "varchar", "bpchar", "name"})
+_PREFERRED: Final = frozenset({"bool", "text", "oid", "float8", "timestamptz", "interval", "varbit", "inet"})
+
+
+@cache
+def pg_types() -> tuple[Row, ...]:
+    """The rows of pg_type."""
+    rows: list[Row] = []
+    for facts_of_type in pg_type_facts():
+        row: dict[str, Any] = {
+            **facts_of_type,
+            "typnamespace": schema_oid("pg_catalog"),
+            "typowner": SUPERUSER_OID,
+            "typrelid": 0,
+            "typnotnull": False,
+            "typbasetype": 0,
+            "typtypmod": -1,
+            "typndims": 0,
+            "typcollation": 100 if facts_of_type["typname"] in _COLLATED else 0,
+            "typispreferred": facts_of_type["typname"] in _PREFERRED,
+        }
+        for name in ("typinput", "typoutput", "typreceive", "typsend"):
+            row[name] = 0 if row[name] is None else procedure_oid(row[name])
+        for name in ("typmodin", "typmodout", "typanalyze", "typsubscript"):
+            row[name] = 0
+        rows.append(row)
+    return tuple(rows)
+
+
+def relation_of(composite: DataType) -> int:
+    """The oid under which pg_class and pg_attribute have the attributes."""
+    return type_oid(composite) + 2
+
+
+def _pg_type(view: SystemView) -> Iterator[Row]:
+    yield from pg_types()
+    like = {row["typname"]: row for row in pg_types()}
+    for kind in view.state.user_types():
+        assert kind.named is not None
+        oid, schema, is_enum = kind.named.oid, schema_oid(kind.named.schema), kind.kind == "enum"
+        yield {
+            **like["anyenum" if is_enum else "record"],
+            "oid": oid,
+            "typname": kind.name,
+            "typnamespace": schema,
+            "typtype": "e" if is_enum else "c",
+            "typcategory": "E" if is_enum else "C",
+            "typarray": oid + 1,
+            "typrelid": 0 if is_enum else relation_of(kind),
+        }
+        yield {**like["_uuid"], "oid": oid + 1, "typname": f"_{kind.name}", "typnamespace": schema, "typelem": oid}
+
+
+def _pg_enum(view: SystemView) -> Iterator[Row]:
+    for named in filter(None, (kind.named for kind in view.state.user_types())):
+        for number, label in enumerate(named.labels, 1):
+            oid = zlib.crc32(f"{named.oid} {label}".encode()) >> 1
+            yield {"oid": oid, "enumtypid": named.oid, "enumlabel": label, "enumsortorder": float(number)}
+
+
+def _pg_range(view: SystemView) -> Iterator[Row]:
+    absent = dict.fromkeys(("rngcanonical", "rngcollation", "rngmultitypid", "rngsubdiff", "rngsubopc"), 0)
+    for kind in RANGES.values():
+        yield {**absent, "rngtypid": type_oid(kind), "rngsubtype": type_oid(kind.attributes[0].type)}
+
+
+PROVIDERS: Final[Mapping[str, Provider]] = {"pg_type": _pg_type, "pg_enum": _pg_enum, "pg_range": _pg_range}

@@ -1,0 +1,159 @@
+"""Reads, writes and orders the values of enums, composite types and ranges.
+
+Their SQL value is PostgreSQL's text in one canonical form, so storage and the engine keep, group and join them as texts. Readers raise
+ValueError. Formats: PostgreSQL's manual, sections 8.7, 8.16.6 and 8.17.5.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from cratepy.errors import BadRequest
+from cratepy.functions.casts import convert, json_value_as, text_of
+from cratepy.functions.values import DAY_MS, order_key
+from cratepy.model.types import BIGINT, TEXT, TIMESTAMPTZ, DataType
+
+EMPTY: Final = "empty"
+_PART: Final = re.compile(r'((?:[^",\\]++|\\.|"(?:[^"\\]++|\\.)*+")*+)(,|\Z)', re.DOTALL)
+_QUOTING: Final = re.compile(r'"((?:[^"\\]++|\\.|"")*+)"|\\(.)', re.DOTALL)
+_ESCAPED: Final = re.compile(r'[\\"](.)', re.DOTALL)
+_BARE_PART: Final = re.compile(r'[^\s",()\\]+')
+_BARE_ITEM: Final = re.compile(r'(?!null\Z)[^\s",{}\\]+', re.IGNORECASE)
+#: From one value to the next in discrete ranges, whose canonical form is ``[lower,upper)``.
+_STEPS: Final = {"integer": 1, "bigint": 1, "date": DAY_MS}
+
+#: A place between two values of a range's type; cuts are compared as tuples.
+Cut = tuple[int, Any, bool]
+
+
+class Bounds(NamedTuple):
+    """A range that is not empty. A bound of None is infinite."""
+
+    lower: Any
+    upper: Any
+    includes_lower: bool = True
+    includes_upper: bool = False
+
+
+def constructed_value(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> str:
+    """The cast of a text, a row or, as JSON brings them, an object."""
+    assert target.named is not None
+    if target.kind == "composite" and isinstance(value, dict) and value.keys() <= {f.name for f in target.attributes}:
+        parts = [
+            json_value_as(value.get(field.name), field.type, is_implicit=is_implicit) for field in target.attributes
+        ]
+        return composite_text(parts, target)
+    if not isinstance(value, str) or (target.kind == "enum" and value not in target.named.labels):
+        raise ValueError(value)
+    if target.kind == "enum":
+        return value
+    if target.kind == "range":
+        return range_text(range_bounds(value, target), target)
+    if source.kind != "composite":
+        return composite_text(composite_parts(value, target), target)
+    triples = zip(composite_parts(value, source), source.attributes, target.attributes, strict=True)
+    return composite_text([convert(part, a.type, b.type, is_implicit=is_implicit) for part, a, b in triples], target)
+
+
+def constructed_order(value: str, data_type: DataType) -> Any:
+    """See :func:`order_key`."""
+    assert data_type.named is not None
+    if data_type.kind == "enum":
+        labels = data_type.named.labels
+        # A label that was added while the statement runs comes last.
+        return (labels.index(value), "") if value in labels else (len(labels), value)
+    if data_type.kind == "range":
+        bounds = range_bounds(value, data_type)
+        return () if bounds is None else cuts(bounds, data_type)
+    pairs = zip(composite_parts(value, data_type), data_type.attributes, strict=True)
+    return tuple((1, 0) if part is None else (0, order_key(part, field.type)) for part, field in pairs)
+
+
+def composite_parts(text: str, data_type: DataType) -> list[Any]:
+    text = text.strip()
+    if text[:1] != "(" or text[-1] != ")":
+        raise ValueError(text)
+    return [] if text == "()" and not data_type.attributes else _parts(text[1:-1], data_type)
+
+
+def composite_text(parts: Sequence[Any], data_type: DataType) -> str:
+    return f"({_joined(parts, data_type)})"
+
+
+def range_bounds(text: str, data_type: DataType) -> Bounds | None:
+    text = text.strip()
+    if text.lower() == EMPTY:
+        return None
+    if len(text) < 2 or text[0] not in "[(" or text[-1] not in "])":
+        raise ValueError(text)
+    lower, upper = _parts(text[1:-1], data_type)
+    return Bounds(lower, upper, text[0] == "[", text[-1] == "]")
+
+
+def range_text(bounds: Bounds | None, data_type: DataType) -> str:
+    """The canonical text. Raises BadRequest if the bounds are in the wrong order."""
+    if bounds is None:
+        return EMPTY
+    start, end = cuts(bounds, data_type)
+    if start[:2] > end[:2]:
+        raise BadRequest("range lower bound must be less than or equal to range upper bound")
+    of = data_type.attributes[0].type
+    if of.kind in _STEPS and start < end:
+        bounds = Bounds(
+            bounds.lower if bounds.includes_lower else _next(bounds.lower, of),
+            _next(bounds.upper, of) if bounds.includes_upper else bounds.upper,
+        )
+        start, end = cuts(bounds, data_type)
+    if start >= end:
+        return EMPTY
+    opening = "[" if bounds.includes_lower and bounds.lower is not None else "("
+    closing = "]" if bounds.includes_upper and bounds.upper is not None else ")"
+    return opening + _joined(bounds[:2], data_type) + closing
+
+
+def _next(value: int | None, of: DataType) -> Any:
+    return None if value is None else convert(convert(str(value + _STEPS[of.kind]), TEXT, BIGINT), BIGINT, of)
+
+
+def cuts(bounds: Bounds, data_type: DataType) -> tuple[Cut, Cut]:
+    """Where a range begins and ends: at an infinity, or before or behind a value."""
+    of = data_type.attributes[0].type
+    return (
+        (-1, 0, False) if bounds.lower is None else (0, order_key(bounds.lower, of), not bounds.includes_lower),
+        (1, 0, False) if bounds.upper is None else (0, order_key(bounds.upper, of), bounds.includes_upper),
+    )
+
+
+def _parts(text: str, data_type: DataType) -> list[Any]:
+    """The values between commas; nothing at all is NULL."""
+    parts, position, attributes = [], 0, data_type.attributes
+    for number, field in enumerate(attributes, 1):
+        found = _PART.match(text, position)
+        if found is None or bool(found[2]) == (number == len(attributes)):
+            raise ValueError(text)
+        position = found.end()
+        plain = _QUOTING.sub(lambda piece: piece[2] or _ESCAPED.sub(r"\1", piece[1]), found[1])
+        plain = plain.strip() if field.type.is_numeric or data_type.kind == "range" else plain
+        parts.append(convert(plain, TEXT, field.type, is_implicit=True) if found[1] else None)
+    if position != len(text):
+        raise ValueError(text)
+    return parts
+
+
+def _joined(parts: Sequence[Any], data_type: DataType) -> str:
+    pairs = zip(parts, data_type.attributes, strict=True)
+    return ",".join("" if part is None else _quoted(_text(part, field.type), _BARE_PART, '""') for part, field in pairs)
+
+
+def _quoted(text: str, bare: re.Pattern[str], quote: str) -> str:
+    return text if bare.fullmatch(text) else '"' + text.replace("\\", "\\\\").replace('"', quote) + '"'
+
+
+def _text(value: Any, data_type: DataType) -> str:
+    element = data_type.element
+    if element is None or element.element is not None:
+        return text_of(value, data_type) + ("+00" if data_type == TIMESTAMPTZ else "")
+    items = ("NULL" if item is None else _quoted(_text(item, element), _BARE_ITEM, '\\"') for item in value)
+    return "{" + ",".join(items) + "}"

@@ -1,0 +1,83 @@
+"""Declares the functions of enums and composite types, and what the engine sorts them and ranges by."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.errors import FunctionUnknown
+from cratepy.functions.constructed import composite_parts, composite_text, constructed_order
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.model.types import DataType
+
+_COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
+#: Added to exponents, so that they are positive and have seven digits.
+_EXPONENT_BIAS: Final = 5_000_000
+
+
+def sort_text(key: Any) -> str:
+    """A text that sorts as Python sorts the key, which is made of numbers, texts and sequences. None is the beginning of another."""
+    if isinstance(key, str):
+        return f"'{key.encode().hex()} "
+    if isinstance(key, list | tuple):
+        return f"({''.join(map(sort_text, key))} "
+    number = Decimal(key)
+    if not number:
+        return "1"
+    digits = "".join(map(str, number.as_tuple().digits)).rstrip("0")
+    size = "9" if number.is_infinite() else f"{number.adjusted() + _EXPONENT_BIAS}{digits}"
+    return f"2{size} " if number > 0 else f"0{size.translate(_COMPLEMENT)}~"
+
+
+def _sort_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str], str]:
+    return lambda value: sort_text(constructed_order(value, arguments[0]))
+
+
+def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
+    """Each different value is looked at once."""
+
+    def kernel(values: Any) -> Any:
+        encoded = values.cast(pa.string()).dictionary_encode()
+        texts = pa.array(map(_sort_row(arguments, result), encoded.dictionary.to_pylist()), pa.string())
+        return texts.take(encoded.indices).cast(pa.string_view())
+
+    return kernel
+
+
+def _of_labels(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+    def row_of(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+        named = arguments[0].named
+        if named is None or arguments[0].kind != "enum":
+            raise FunctionUnknown(f"{name} takes an enum, not {arguments[0].name}")
+        return lambda *values: compute(list(named.labels), *values)
+
+    return Declaration(name=name, signatures=signatures(*types.split("; ")), row_of=row_of, takes_null=True)
+
+
+def _between(labels: list[str], *ends: str | None) -> list[str]:
+    first, last = ends if len(ends) == 2 else (None, None)
+    return labels[labels.index(first) if first in labels else None : labels.index(last) + 1 if last in labels else None]
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(name="_sort_text", signatures=signatures("C -> text"), row_of=_sort_row, arrow=_sort_kernel),
+    Declaration(
+        name="_row",
+        signatures=signatures("V... -> C"),
+        row_of=lambda _arguments, result: lambda *parts: composite_text(parts, result),
+        takes_null=True,
+    ),
+    Declaration(
+        name="_attribute",
+        signatures=signatures("C,integer -> V"),
+        row_of=lambda arguments, _result: lambda value, place: composite_parts(value, arguments[0])[place],
+    ),
+    Declaration(name="_enum_op_||", signatures=signatures("C,text -> text", "text,C -> text"), row=operator.add),
+    _of_labels("enum_first", "C -> C", lambda labels, _: next(iter(labels), None)),
+    _of_labels("enum_last", "C -> C", lambda labels, _: next(reversed(labels), None)),
+    _of_labels("enum_range", "C -> C[]; C,C -> C[]", _between),
+)

@@ -1,0 +1,86 @@
+"""DateStyle and IntervalStyle: how dates, timestamps and intervals are written as text (PostgreSQL's manual, sections 8.5.2 and 8.5.5)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from cratepy.model.types import TIMESTAMPTZ, DataType
+from cratepy.protocols.values import timestamp_text
+
+DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
+DATE_ORDERS: Final = {
+    **dict.fromkeys(("mdy", "us", "noneuro", "noneuropean"), "MDY"),
+    **dict.fromkeys(("dmy", "euro", "european"), "DMY"),
+    "ymd": "YMD",
+}
+#: From 1970-01-01 on.
+_WEEKDAYS: Final = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")
+_MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
+_DAY_MS: Final = 86_400_000
+
+
+class Styles(NamedTuple):
+    date: str = "ISO"
+    order: str = "MDY"
+    interval: str = "postgres"
+
+    def writer(self, data_type: DataType) -> Callable[[Any], str] | None:
+        """What makes the text of a value; None if it is the usual one."""
+        if data_type.kind == "interval":
+            return INTERVAL_STYLES[self.interval]
+        is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == "date")
+        return partial(_moment, self, data_type) if is_styled else None
+
+
+def _moment(styles: Styles, data_type: DataType, value_ms: int) -> str:
+    date, time, *era = timestamp_text(value_ms).split()
+    year, month, day = date.split("-")
+    time = time.rstrip("0").rstrip(".")
+    is_spelled = styles.date == "Postgres" and data_type.is_timestamp
+    month = _MONTHS[int(month) - 1] if is_spelled else month
+    pair = (day, month) if styles.order == "DMY" or styles.date == "German" else (month, day)
+    if is_spelled:
+        words = [_WEEKDAYS[value_ms // _DAY_MS % 7], *pair, time, year]
+    else:
+        words = [{"SQL": "/", "Postgres": "-", "German": "."}[styles.date].join((*pair, year))]
+        words += [time] if data_type.is_timestamp else []
+    return " ".join((*words, *(["UTC"] if data_type == TIMESTAMPTZ else []), *era))
+
+
+def _fields(interval: list[int]) -> tuple[float, ...]:
+    """Years, months, days, hours, minutes and seconds, each with its sign."""
+    months, days, ms = interval
+    years, minutes = int(months / 12), int(ms / 60_000)
+    hours = int(minutes / 60)
+    return years, months - 12 * years, days, hours, minutes - 60 * hours, (ms - 60_000 * minutes) / 1000
+
+
+def _iso_8601(interval: list[int]) -> str:
+    parts = [f"{amount:.15g}{unit}" if amount else "" for amount, unit in zip(_fields(interval), "YMDHMS", strict=True)]
+    return f"P{''.join(parts[:3])}T{''.join(parts[3:])}".rstrip("T") if any(interval) else "PT0S"
+
+
+def _verbose(interval: list[int]) -> str:
+    sign = -1 if next(filter(None, interval), 0) < 0 else 1
+    pairs = zip(_fields(interval), ("year", "mon", "day", "hour", "min", "sec"), strict=True)
+    parts = [f"{sign * amount:.15g} {unit}{'' if sign * amount == 1 else 's'}" for amount, unit in pairs if amount]
+    return f"@ {' '.join(parts) or 0}{' ago' if sign < 0 else ''}"
+
+
+def _sql_standard(interval: list[int]) -> str:
+    years, months, days, hours, minutes, seconds = map(abs, _fields(interval))
+    parts = (f"{years}-{months}", str(days), f"{hours}:{minutes:02}:{seconds:06.3f}".rstrip("0").rstrip("."))
+    if min(interval) < 0 < max(interval) or (interval[0] and any(interval[1:])):
+        return " ".join(("-" if amount < 0 else "+") + part for amount, part in zip(interval, parts, strict=True))
+    text = parts[0] if interval[0] else " ".join(parts[1 if days else 2 :])
+    return ("-" if min(interval) < 0 else "") + text if any(interval) else "0"
+
+
+INTERVAL_STYLES: Final[dict[str, Callable[[list[int]], str] | None]] = {
+    "postgres": None,
+    "postgres_verbose": _verbose,
+    "sql_standard": _sql_standard,
+    "iso_8601": _iso_8601,
+}
