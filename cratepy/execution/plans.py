@@ -11,10 +11,10 @@ from cratepy.execution.chains import run_chain
 from cratepy.execution.commands.alter_cluster import Steering
 from cratepy.execution.commands.passwords import run_role
 from cratepy.execution.commands.statements import Killer, explain, run_command, wants_no_rows
+from cratepy.execution.files.copy_to import Exporter
 from cratepy.execution.mirroring.mirror_service import MirrorService
 from cratepy.execution.results import Result
 from cratepy.execution.snapshots.snapshot_service import SnapshotService
-from cratepy.execution.writes.copy_to import Exporter
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.expressions import Expression
 from cratepy.model.plan import (

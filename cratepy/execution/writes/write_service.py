@@ -38,12 +38,12 @@ from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.cpu import Workers
 from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.files.progress import CopyProgress
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.begun import BegunWrite
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.changes import Changer
-from cratepy.execution.writes.copy_progress import CopyProgress
 from cratepy.execution.writes.inserts import Inserter, RunQuery
 from cratepy.execution.writes.layout import Layouts
 from cratepy.execution.writes.primary import PrimaryWriter
@@ -76,7 +76,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
 if TYPE_CHECKING:
-    from cratepy.execution.writes.copy_from import Copier
+    from cratepy.execution.files.copy_from import Copier
 
 #: Asks a node to do something with shards; gives back those it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
@@ -183,9 +183,9 @@ class WriteService:
         return await self._changer.delete(plan, context)
 
     async def copy_from(self, plan: CopyFromPlan, context: StatementContext) -> Result:
-        """See :mod:`cratepy.execution.writes.copy_from`."""
+        """See :mod:`cratepy.execution.files.copy_from`."""
         if self._copier is None:
-            from cratepy.execution.writes.copy_from import Copier  # readers of files, which most nodes never need
+            from cratepy.execution.files.copy_from import Copier  # readers of files, which most nodes never need
 
             self._copier = Copier(cluster=self._cluster, blocks=self._blocks)
         return await self._copier.copy_from(plan, context)

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from cratepy.errors import CrateError
-from cratepy.execution.writes.copy_cells import read_texts
-from cratepy.execution.writes.copy_options import CopyOptions
-from cratepy.execution.writes.copy_parse import ParsedBlock
+from cratepy.execution.files.blocks import ParsedBlock
+from cratepy.execution.files.cells import read_texts
+from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.writes.layout import make_layout
 from cratepy.model.types import BIGINT, BOOLEAN, DATE, DOUBLE, INTEGER, TIMESTAMPTZ, DataType
 from tests.execution.writes.fakes import ID, column, table

@@ -18,14 +18,14 @@ from hypothesis import strategies as st
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.writes import copy_chunks, copy_header
-from cratepy.execution.writes.copy_cells import read_texts
-from cratepy.execution.writes.copy_chunks import read_chunks
-from cratepy.execution.writes.copy_csv import CsvMemory, parse_csv
-from cratepy.execution.writes.copy_files import find_files
-from cratepy.execution.writes.copy_header import table_names
-from cratepy.execution.writes.copy_json import json_memory, parse_json
-from cratepy.execution.writes.copy_options import copy_options
+from cratepy.execution.files.cells import read_texts
+from cratepy.execution.files.chunks import read_chunks
+from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
+from cratepy.execution.files.header import table_names
+from cratepy.execution.files.json_rows import json_memory, parse_json
+from cratepy.execution.files.options import copy_options
+from cratepy.execution.files.sources import find_files
+from cratepy.execution.files import chunks as copy_chunks, header as copy_header
 from cratepy.execution.writes.layout import make_layout
 from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, TEXT
 from tests.execution.writes.fakes import column, table

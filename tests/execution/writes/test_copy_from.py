@@ -16,7 +16,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, DuplicateKey, JobKilled, SQLParseError, UnsupportedFeature
-from cratepy.execution.writes.copy_records import csv_cut, last_line_end
+from cratepy.execution.files.records import csv_cut, last_line_end
 from cratepy.model.expressions import Column
 from cratepy.model.plan import CopyFromPlan, InsertPlan
 from cratepy.model.relations import Item
@@ -62,7 +62,7 @@ def plan(uris: Any, *, targets: tuple[str, ...] | None = None, summary: bool = F
 
 
 async def copy(cluster: Cluster, *args: Any, **more: Any) -> Any:
-    return await cluster.first.writes.copy_from(plan(*args, **more), context())
+    return await cluster.first.files.copy_from(plan(*args, **more), context())
 
 
 async def summary(cluster: Cluster, *args: Any, **more: Any) -> list[tuple[Any, ...]]:
@@ -375,7 +375,7 @@ def test_many_blocks_overlap_and_nothing_is_lost(tmp_path: Path, monkeypatch: py
             path = write(tmp_path, "many.csv", "id,t,d,b\n" + lines)
             assert (await copy(cluster, path)).rowcount == 3_000
             assert len(cluster.rows(("c1",))) == 3_000
-            assert cluster.first.writes.copy_progress("job-1") is None
+            assert cluster.first.files.progress("job-1") is None
 
     trio.run(main)
 

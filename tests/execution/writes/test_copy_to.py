@@ -10,7 +10,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from cratepy.execution.writes.copy_to import _Files, _Shards
+from cratepy.execution.files.copy_to import _Files, _Shards
 from cratepy.model.relations import OutputColumn
 from cratepy.model.state import ClusterState
 from cratepy.model.types import BIGINT, TEXT

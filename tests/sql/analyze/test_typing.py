@@ -32,7 +32,7 @@ def test_the_element_of_an_object_that_does_not_fit_is_named(value: str, words: 
 )
 def test_a_float_has_the_width_that_its_bits_need(bits: int, kind: str) -> None:
     written = TypeName("float", (bits,))
-    assert data_type(written).kind == kind
+    assert data_type(None, written).kind == kind
 
 
 @pytest.mark.parametrize("written", ["float(0)", "float(54)", "float(1, 2)", "double(5)", "int(4)"])

@@ -14,7 +14,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
-from cratepy.execution.writes.copy_parse import ParsedBlock, UnknownNames, check_new_columns
+from cratepy.execution.files.blocks import ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.values import at_rest
 from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, TEXT_KINDS
@@ -93,7 +93,7 @@ def parse_parquet(
 def _of_parquet(
     array: pa.Array, column: ColumnDefinition | None, errors: dict[int, CrateError]
 ) -> list[Any] | pa.Array:
-    """A column at rest, texts or times in numbers for ``copy_cells``, or raw values."""
+    """A column at rest, texts or times in numbers for ``cells``, or raw values."""
     data_type = UNDEFINED if column is None else column.type
     try:
         array = array.cast(_plain_type(array.type), safe=False)

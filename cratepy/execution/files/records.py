@@ -22,7 +22,7 @@ import numpy as np
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, CrateError
-from cratepy.execution.writes.copy_encodings import line_ends
+from cratepy.execution.files.encodings import line_ends
 from cratepy.records import dataclass
 
 _QUOTE: Final = ord('"')

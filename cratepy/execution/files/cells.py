@@ -2,7 +2,7 @@
 
 In: the columns of a chunk. Out: the same with SQL values for texts, and an error for each row with one that cannot be read, which
 names the value and the option that would read it. What a cast takes as it is goes by the column; the rest is spelled anew first
-(``copy_numbers``, ``copy_days``).
+(``numbers``, ``days``).
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
-from cratepy.execution.writes.copy_days import day_hint, day_speller, is_number, may_be_days, of_january_1970
-from cratepy.execution.writes.copy_numbers import number_hint, number_speller
-from cratepy.execution.writes.copy_options import CopyOptions
-from cratepy.execution.writes.copy_parse import ParsedBlock
+from cratepy.execution.files.blocks import ParsedBlock
+from cratepy.execution.files.days import day_hint, day_speller, is_number, may_be_days, of_january_1970
+from cratepy.execution.files.numbers import number_hint, number_speller
+from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.values import convert_raw, text_column
 from cratepy.model import compute as pc

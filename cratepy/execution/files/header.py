@@ -14,8 +14,8 @@ from itertools import islice
 from typing import Final
 
 from cratepy.errors import BadCopyFileFormat
-from cratepy.execution.writes.copy_encodings import Encoding, as_text, is_readable, line_ends, unreadable
-from cratepy.execution.writes.copy_records import Record, behind_lines, has_no_value, last_line_end, records
+from cratepy.execution.files.encodings import Encoding, as_text, is_readable, line_ends, unreadable
+from cratepy.execution.files.records import Record, behind_lines, has_no_value, last_line_end, records
 from cratepy.records import dataclass
 
 #: Looked for in this order if a header has no comma.

@@ -17,7 +17,7 @@ from urllib.parse import unquote, urlsplit
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
-from cratepy.execution.writes.copy_options import CopyOptions
+from cratepy.execution.files.options import CopyOptions
 from cratepy.records import dataclass
 
 _WILDCARDS: Final = frozenset("*?[")

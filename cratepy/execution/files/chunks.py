@@ -1,6 +1,6 @@
 """The contents of a file for COPY FROM: chunks of whole lines (or Parquet batches), unpacked and in UTF-8.
 
-In: a :class:`~cratepy.execution.writes.copy_files.SourceFile`. Out: an iterator of bounded chunks, to be read on a worker
+In: a :class:`~cratepy.execution.files.sources.SourceFile`. Out: an iterator of bounded chunks, to be read on a worker
 thread::
 
     bytes ──gzip, if they begin so──► ──encoding──► ──skip, header (CSV)──► chunks that end where a record ends
@@ -20,11 +20,11 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, BadRequest
-from cratepy.execution.writes.copy_encodings import ENDS_TOO_EARLY, Encoding, as_utf8, encoding_of, line_ends
-from cratepy.execution.writes.copy_files import SourceFile
-from cratepy.execution.writes.copy_header import HEADER_BYTES, Header, read_header
-from cratepy.execution.writes.copy_options import CopyOptions
-from cratepy.execution.writes.copy_records import behind_lines, csv_cut, last_line_end, misquoted_end
+from cratepy.execution.files.encodings import ENDS_TOO_EARLY, Encoding, as_utf8, encoding_of, line_ends
+from cratepy.execution.files.header import HEADER_BYTES, Header, read_header
+from cratepy.execution.files.options import CopyOptions
+from cratepy.execution.files.records import behind_lines, csv_cut, last_line_end, misquoted_end
+from cratepy.execution.files.sources import SourceFile
 from cratepy.records import dataclass
 
 _GZIP: Final = b"\x1f\x8b"
@@ -57,7 +57,7 @@ class Chunk:
     encoding: Encoding = Encoding()
     #: Of a CSV file.
     header: Header | None = None
-    #: Whether any parser of CSV reads it right; see ``copy_records``.
+    #: Whether any parser of CSV reads it right; see ``records``.
     is_regular: bool = True
 
 

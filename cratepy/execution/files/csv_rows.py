@@ -1,6 +1,6 @@
 """Chunks of CSV files to columns of a table.
 
-In: a chunk of whole records. Out: a :class:`~cratepy.execution.writes.copy_parse.ParsedBlock`. The fast way parses all rows at
+In: a chunk of whole records. Out: a :class:`~cratepy.execution.files.blocks.ParsedBlock`. The fast way parses all rows at
 once (Arrow's CSV reader with the columns' types); if a row refuses, the chunk is parsed again as texts, and then record by
 record, so that errors have line numbers.
 """
@@ -14,12 +14,12 @@ import pyarrow as pa
 import pyarrow.csv as pacsv
 
 from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError
-from cratepy.execution.writes.copy_chunks import Chunk
-from cratepy.execution.writes.copy_encodings import as_text, is_readable, unreadable
-from cratepy.execution.writes.copy_header import Header, unknown_name
-from cratepy.execution.writes.copy_options import CopyOptions
-from cratepy.execution.writes.copy_parse import PARSED_KINDS, ParsedBlock, UnknownNames, of_type
-from cratepy.execution.writes.copy_records import behind_lines, has_no_value, records
+from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, of_type
+from cratepy.execution.files.chunks import Chunk
+from cratepy.execution.files.encodings import as_text, is_readable, unreadable
+from cratepy.execution.files.header import Header, unknown_name
+from cratepy.execution.files.options import CopyOptions
+from cratepy.execution.files.records import behind_lines, has_no_value, records
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.model import compute as pc
 from cratepy.model.arrow import stored_type

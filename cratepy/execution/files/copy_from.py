@@ -20,18 +20,18 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, CrateError, JobKilled
+from cratepy.execution.files.blocks import ParsedBlock, UnknownNames, check_new_columns
+from cratepy.execution.files.cells import read_texts
+from cratepy.execution.files.chunks import Chunk, read_chunks
+from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
+from cratepy.execution.files.header import table_names
+from cratepy.execution.files.json_rows import JsonMemory, json_memory, parse_json
+from cratepy.execution.files.options import CopyOptions, copy_options
+from cratepy.execution.files.parquet_rows import column_type, parse_parquet
+from cratepy.execution.files.progress import CopyProgress, FileSummary
+from cratepy.execution.files.sources import SourceFile, find_files
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
-from cratepy.execution.writes.copy_cells import read_texts
-from cratepy.execution.writes.copy_chunks import Chunk, read_chunks
-from cratepy.execution.writes.copy_csv import CsvMemory, parse_csv
-from cratepy.execution.writes.copy_files import SourceFile, find_files
-from cratepy.execution.writes.copy_header import table_names
-from cratepy.execution.writes.copy_json import JsonMemory, json_memory, parse_json
-from cratepy.execution.writes.copy_options import CopyOptions, copy_options
-from cratepy.execution.writes.copy_parquet import column_type, parse_parquet
-from cratepy.execution.writes.copy_parse import ParsedBlock, UnknownNames, check_new_columns
-from cratepy.execution.writes.copy_progress import CopyProgress, FileSummary
 from cratepy.execution.writes.growth import definition_of, grow
 from cratepy.execution.writes.layout import TableLayout, make_layout
 from cratepy.execution.writes.program import insert_program

@@ -12,7 +12,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.execution.writes.copy_encodings import codec_name
+from cratepy.execution.files.encodings import codec_name
 from cratepy.model.schema import SettingValue
 from cratepy.records import dataclass
 

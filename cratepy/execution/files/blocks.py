@@ -1,6 +1,6 @@
 """Rows of a file as columns of a table: what the parsers of all formats make, and what they share.
 
-In: whole records, see ``copy_csv``, ``copy_json`` and ``copy_parquet``. Out: :class:`ParsedBlock`: target columns (arrays where a
+In: whole records, see ``csv_rows``, ``json_rows`` and ``parquet_rows``. Out: :class:`ParsedBlock`: target columns (arrays where a
 fast parser succeeded, raw values where not), the rows that are no records or name unknown columns, and line numbers. Parsers run
 on worker threads and know nothing of shards.
 """
@@ -46,7 +46,7 @@ class ParsedBlock:
 
 
 def of_type(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:
-    """A parsed column as it is stored; or texts, which ``copy_cells`` reads."""
+    """A parsed column as it is stored; or texts, which ``cells`` reads."""
     array = column.combine_chunks()
     if isinstance(array, pa.ChunkedArray):
         array = pa.concat_arrays(array.chunks) if array.num_chunks else pa.array([], type=array.type)

@@ -1,6 +1,6 @@
 """Chunks of JSON files to columns of a table: a line an object.
 
-In: a chunk of whole lines. Out: a :class:`~cratepy.execution.writes.copy_parse.ParsedBlock`. Three ways, each ten times as fast as
+In: a chunk of whole lines. Out: a :class:`~cratepy.execution.files.blocks.ParsedBlock`. Three ways, each ten times as fast as
 the next one: Arrow's reader with the columns' types; a decoder that knows the columns' names; line by line, so that errors have
 line numbers. The last one also takes lists of objects, on a line or with a line for each of their objects, because that is what
 programs write that know only one kind of JSON.
@@ -18,9 +18,9 @@ import pyarrow as pa
 import pyarrow.json as pajson
 
 from cratepy.errors import BadCopyFileFormat, CrateError
-from cratepy.execution.writes.copy_chunks import Chunk
-from cratepy.execution.writes.copy_encodings import as_text, count_pairs, is_utf8, line_ends, unreadable
-from cratepy.execution.writes.copy_parse import PARSED_KINDS, ParsedBlock, UnknownNames, check_new_columns, of_type
+from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, check_new_columns, of_type
+from cratepy.execution.files.chunks import Chunk
+from cratepy.execution.files.encodings import as_text, count_pairs, is_utf8, line_ends, unreadable
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.model.arrow import stored_type
 from cratepy.records import dataclass
