@@ -71,10 +71,15 @@ class Placement:
             default=None,
         )
 
-    def new_id(self, shard: int, primary_term: int, place: int) -> str:
-        """The name of a new copy: the same on whichever master computes this state, and never used before."""
-        text = f"{self.table_uuid}/{shard}/{self.version}/{primary_term}" + (f"/{place}" if place else "")
-        return base64.urlsafe_b64encode(hashlib.blake2b(text.encode(), digest_size=15).digest()).decode()
+    def new_id(self, routing: ShardRouting) -> str:
+        """The name of a new copy of the shard: the same on whichever master computes this state, and never used before.
+
+        Several commands make one version of the state, so the version alone does not tell it from the copies there are.
+        """
+        taken = {*routing.in_sync, *(copy.allocation_id for copy in routing.copies)}
+        prefix = f"{self.table_uuid}/{routing.shard}/{self.version}/{routing.primary_term}"
+        digests = (hashlib.blake2b(f"{prefix}/{n}".encode(), digest_size=15).digest() for n in range(len(taken) + 1))
+        return next(name for digest in digests if (name := base64.urlsafe_b64encode(digest).decode()) not in taken)
 
 
 def unassigned_copy(reason: str, *, is_primary: bool = False) -> ShardCopy:
@@ -141,7 +146,7 @@ def _with_empty_primary(routing: ShardRouting, place: Placement) -> ShardRouting
     node_id = place.best(routing.copies, copy)
     if node_id is None or copy.failed_attempts >= place.retries_max:
         return routing
-    name = place.new_id(routing.shard, routing.primary_term + 1, 0)
+    name = place.new_id(routing)
     return _led_by(
         routing,
         copy,
@@ -153,7 +158,7 @@ def with_forced_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: 
     """The shard led by a copy that may lack acknowledged writes, or (None) by an empty one: what an operator asks for when nothing else is left."""
     if copy is None:
         copy = routing.copies[0]
-        name = place.new_id(routing.shard, routing.primary_term + 1, 0)
+        name = place.new_id(routing)
     else:
         name = copy.allocation_id
     new = replace(
@@ -186,7 +191,7 @@ def _with_replica_nodes(routing: ShardRouting, place: Placement) -> ShardRouting
         elif not (copy.reason == NODE_LEFT and copy.last_node_id is not None and not place.has(copy.last_node_id)):
             node_id = place.best(copies, copy)
             if node_id is not None:
-                name = place.new_id(routing.shard, routing.primary_term, number)
+                name = place.new_id(replace(routing, copies=tuple(copies)))
                 copies[number] = replace(
                     copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None
                 )
@@ -210,6 +215,11 @@ def with_started(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
             return _with_place_taken(routing, copy)
         changed = replace(copy, state="started", reason="", failed_attempts=0)
         copies = (*routing.copies[:place], changed, *routing.copies[place + 1 :])
+        if copy.is_primary:
+            # A copy that used up its attempts trying to lead can be made anew of this one.
+            copies = tuple(
+                replace(one, failed_attempts=min(one.failed_attempts, _SAME_NODE_ATTEMPTS)) for one in copies
+            )
         # Names without a copy are of nodes that were not waited for; there are enough complete ones without them.
         in_sync = _known(routing.in_sync, copies)
         if started.allocation_id not in in_sync:
@@ -249,7 +259,7 @@ def with_move(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Place
     """The shard with another copy on this node, which takes the place of ``copy`` once it is complete."""
     assert copy.state == "started"
     new = ShardCopy(
-        allocation_id=place.new_id(routing.shard, routing.primary_term, len(routing.copies)),
+        allocation_id=place.new_id(routing),
         node_id=node_id,
         is_primary=False,
         state="initializing",

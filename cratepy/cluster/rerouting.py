@@ -143,7 +143,7 @@ def _allocated(
                 f"[allocate_replica] allocation of {shard} on node {_shown(node)} is not allowed, reason: "
                 f"{'; '.join(reasons) or 'the node keeps no data'}"
             )
-        name = place.new_id(routing.shard, routing.primary_term, len(routing.copies))
+        name = place.new_id(routing)
         new = replace(waiting, allocation_id=name, node_id=node.id, state="initializing", last_node_id=None)
         return replace(routing, copies=tuple(new if copy is waiting else copy for copy in routing.copies))
     kind = "allocate_empty_primary" if command.action == "allocate_empty_primary" else "allocate_stale_primary"

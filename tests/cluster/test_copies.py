@@ -14,8 +14,10 @@ from cratepy.errors import VersionConflict
 from cratepy.model.commands import (
     AllocateDelayed,
     AlterTableSettings,
+    CopyMove,
     CopyStale,
     CreateTable,
+    MoveCopies,
     ShardFailed,
     ShardsStarted,
     StartedCopy,
@@ -211,3 +213,32 @@ def test_whatever_happens_only_complete_copies_lead(replicas: str) -> None:
             before = _routing(state)
             state = _step(state, chance)
             _check(before, _routing(state))
+
+
+def test_copies_made_by_commands_of_one_state_have_names_of_their_own() -> None:
+    """The master applies a batch of commands under one version. Of two copies with one name, one would be complete without a file."""
+    start = _complete("1", with_nodes(THREE, *(node(n) for n in "abcde")))
+    for seed in range(200):
+        chance, state = random.Random(seed), start
+        for _ in range(8):
+            before = _routing(state)
+            moved = chance.choice(before.copies).allocation_id
+            move = CopyMove(table_uuid=UUID, shard=0, allocation_id=moved, node_id=chance.choice("abcde"))
+            replicas = {"number_of_replicas": chance.choice("123")}
+            commands = [MoveCopies((move,)), AlterTableSettings(name=definition().name, settings=replicas)]
+            state = apply(state, chance.choice(commands))
+            _check(before, _routing(state))
+
+
+def test_a_copy_that_could_not_lead_is_made_anew_once_another_one_does() -> None:
+    state = _complete("1")
+    first, damaged = _routing(state).copies
+    state = with_nodes(state, *(node(n) for n in "abc" if n != first.node_id))
+    while _routing(state).copies[0].node_id is not None:
+        term, name = _routing(state).primary_term, damaged.allocation_id
+        failed = ShardFailed(table_uuid=UUID, shard=0, allocation_id=name, primary_term=term, reason="no files")
+        state = next_version(apply(state, failed))
+    state = with_nodes(state, *(node(n) for n in "abc"))
+    _, replica = _routing(_start(state, first)).copies
+    assert replica.state == "initializing"
+    assert replica.allocation_id != damaged.allocation_id
