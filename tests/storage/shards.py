@@ -73,12 +73,13 @@ def open_shard(
     clock: FakeClock | None = None,
     primary_term: int = 1,
     following: Following | None = None,
+    allocation_id: str = "copy-1",
 ) -> Shard:
     disk: FileSystem = RealFileSystem() if files is None else files
     shard = Shard(
         table() if definition is None else definition,
         0,
-        "copy-1",
+        allocation_id,
         directory=directory,
         files=disk,
         clock=FakeClock(seed=seed) if clock is None else clock,

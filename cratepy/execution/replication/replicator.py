@@ -140,6 +140,8 @@ class Replicator:
             if old.tables.get(uuid) is not table:
                 self._look_at(table)
         for key in [key for key in self._led if key[0] not in new.tables]:
+            # Its rows may live on in the shards of a resize, made of another copy. Left leading, it would confirm alone what only it has.
+            self._led[key].group.shard.replication.resign()
             self._end(key)
 
     def _look_at(self, table: TableState) -> None:
