@@ -207,9 +207,15 @@ class Engine:
             raise
 
     def _collected(
-        self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext, notes: Notes
+        self,
+        relation: Relation,
+        inputs: Sequence[FragmentInput],
+        context: StatementContext,
+        notes: Notes,
+        *,
+        keeps_order: bool = False,
     ) -> list[pa.RecordBatch]:
-        ways = self._ways(relation, inputs)
+        ways = [_Way.SPILLING] if keeps_order else self._ways(relation, inputs)
         while True:
             try:
                 fragment = self._prepared(relation, inputs, context, notes, ways[0])
@@ -249,7 +255,7 @@ class Engine:
         selected = batch.select([f"c{column.id}" for column in referenced])
         given = FragmentInput(columns, [[selected.rename_columns([f"c{column.id}" for column in columns])]])
         project = Project(ExchangeInput(0, columns), items)
-        batches = self._collected(project, [given], context, Notes())
+        batches = self._collected(project, [given], context, Notes(), keeps_order=True)
         schema = arrow_schema(output_columns(project))
         if len(batches) == 1:
             return batches[0]
@@ -290,7 +296,7 @@ class Engine:
             if isinstance(one, Series):
                 session.sql(f"CREATE VIEW i{number} AS {_series_sql(one, series_check)}")
             else:
-                session.register_record_batches(f"i{number}", self._spread(one, _BATCH_ROWS_OF.get(way)))
+                session.register_record_batches(f"i{number}", self._spread(one, partitions, _BATCH_ROWS_OF.get(way)))
 
         def release() -> None:
             if not series_check:
@@ -346,7 +352,7 @@ class Engine:
             if len(idle) < _IDLE_SESSIONS_MAX:
                 idle.append(session)
 
-    def _spread(self, given: FragmentInput, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
+    def _spread(self, given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
         """The batches as they are if they come in enough partitions, else dealt out; never an empty list."""
         batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
         if batch_rows is not None:
@@ -359,9 +365,9 @@ class Engine:
             return [[pa.RecordBatch.from_arrays([pa.nulls(0, f.type) for f in schema], schema=schema)]]
         if sum(batch.num_rows for batch in batches) <= _ONE_PARTITION_ROWS_MAX:
             return [batches]
-        if len(batches) < self._partitions:
-            batches = [piece for batch in batches for piece in _pieces(batch, self._partitions)]
-        return [batches[i :: self._partitions] for i in range(min(self._partitions, len(batches)))]
+        if len(batches) < partitions:
+            batches = [piece for batch in batches for piece in _pieces(batch, partitions)]
+        return [batches[i::partitions] for i in range(min(partitions, len(batches)))]
 
     def _translated(self, error: BaseException, notes: Notes, context: StatementContext) -> CrateError:
         if notes.is_stopped and not isinstance(error, CrateError):

@@ -521,6 +521,13 @@ def test_evaluate_knows_the_columns_of_excluded(engine: Engine, count: int) -> N
     assert engine.evaluate((item(2, both),), given, CONTEXT).column("c2").to_pylist() == [11 * n for n in range(count)]
 
 
+def test_evaluate_keeps_the_order_of_a_large_batch(engine: Engine) -> None:
+    given = pa.record_batch({"c1": pa.array(range(200_000), pa.int32())})
+    following = item(2, call("op_+", Column(1, "n", INTEGER), lit(1), result=INTEGER))
+    for _ in range(20):
+        assert engine.evaluate((following,), given, CONTEXT)["c2"][:-1].equals(given["c1"][1:])
+
+
 def test_rows_are_partitioned_by_the_hash_of_their_keys(engine: Engine) -> None:
     numbers = [(n % 100, str(n % 100)) for n in range(1_000)]
     table = rows_input((OutputColumn(1, "a", INTEGER), OutputColumn(2, "b", TEXT)), numbers)
