@@ -10,6 +10,7 @@ from benchmarks import (
     analytics,
     bulk_insert,
     copy_csv,
+    files,
     idle,
     join_order,
     mirrors,
@@ -20,6 +21,7 @@ from benchmarks import (
     snapshots,
     tails,
     unnest_insert,
+    vectors,
 )
 from benchmarks.common import Claim, print_claims
 
@@ -30,6 +32,8 @@ BENCHMARKS = {
     "tails": tails.run,
     "bulk_insert": bulk_insert.run,
     "copy_csv": copy_csv.run,
+    "files": files.run,
+    "vectors": vectors.run,
     "analytics": analytics.run,
     "aggregates": aggregates.run,
     "join_order": join_order.run,

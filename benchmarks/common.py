@@ -11,10 +11,13 @@ import shutil
 import statistics
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+import psutil
 
 from demo.processes import Cluster, Node, free_ports
 
@@ -156,3 +159,21 @@ def pgbench(
         ]
     quantiles = statistics.quantiles(times, n=100) if len(times) > 1 else [times[0]] * 99
     return PgbenchResult(quantiles[49], quantiles[98], float(rate[1]), len(times))
+
+
+@contextlib.contextmanager
+def peak_memory_mib(node: Node) -> Iterator[Callable[[], float]]:
+    """The most memory that the node has held since, without mapped files: the system takes those back when it needs to."""
+    assert node.process is not None
+    process, is_over, seen = psutil.Process(node.process.pid), threading.Event(), [0]
+
+    def watch() -> None:
+        while not is_over.wait(0.01):
+            memory = process.memory_info()
+            seen[0] = max(seen[0], memory.rss - memory.shared)
+
+    threading.Thread(target=watch, daemon=True).start()
+    try:
+        yield lambda: seen[0] / 2**20
+    finally:
+        is_over.set()

@@ -12,6 +12,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import field
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final
 
@@ -88,6 +89,8 @@ class NodeConfig:
     #: Where ``fs`` repositories may be, and servers that ``url`` repositories may name.
     path_repo: tuple[Path, ...] = ()
     repositories_allowed_urls: tuple[str, ...] = ()
+    files_allowed_networks: tuple[str, ...] = ()
+    fdw_allow_local: bool = False
     cluster_initial_master_nodes: tuple[str, ...] = ()
     node_master: bool = True
     node_data: bool = True
@@ -250,6 +253,13 @@ def _boolean(name: str, value: Any) -> bool:
     raise ConfigError(f"failed to parse value [{value}] of setting [{name}]: only true and false are allowed")
 
 
+def _networks(name: str, value: Any) -> tuple[str, ...]:
+    try:
+        return tuple(str(ip_network(network, strict=False)) for network in _names(name, value))
+    except ValueError as error:
+        raise ConfigError(f"{name} takes networks like 10.0.0.0/8: {error}") from error
+
+
 def _names(name: str, value: Any) -> tuple[str, ...]:
     parts = value if isinstance(value, list) else str(value).strip("[]").split(",")
     return tuple(text for text in (str(part).strip().strip("\"'") for part in parts) if text)
@@ -389,6 +399,8 @@ _READERS: Final[dict[str, tuple[str, Any]]] = {
     "path.conf": ("path_conf", _path),
     "path.repo": ("path_repo", _paths),
     "repositories.url.allowed_urls": ("repositories_allowed_urls", _names),
+    "files.allowed_networks": ("files_allowed_networks", _networks),
+    "fdw.allow_local": ("fdw_allow_local", _boolean),
     "cluster.secret": ("cluster_secret", _text),
     "ssl.transport.mode": ("ssl_transport_mode", _transport_mode),
     "ssl.certificate_filepath": ("ssl_certificate", _path),

@@ -362,6 +362,32 @@ class EngineError(CrateError):
     label = "SQLExecutionException"
 
 
+class ObjectInUse(SQLParseError):
+    sqlstate = "2BP01"
+
+
+class ServerAlreadyExists(CrateError):
+    code, sqlstate, label = 40910, "42710", "ServerAlreadyExistsException"
+
+
+class ScriptFailed(CrateError):
+    """A user's function has raised an error, or cannot be compiled."""
+
+    code, sqlstate, label = 5000, "38000", "ScriptException"
+
+
+class ScriptStopped(ScriptFailed):
+    """It has reached a limit or crashed. That ends its statement, not only one row."""
+
+    sqlstate = "54000"
+
+
+class RemoteFailed(CrateError):
+    """A server with files, or another database, cannot be reached or refuses."""
+
+    code, sqlstate, label = 5000, "HV000", "RemoteServerException"
+
+
 class OutputFailed(CrateError):
     """A file of COPY TO could not be written; the message gives the reason."""
 

@@ -246,6 +246,10 @@ PHASE_VALUES_HERE_MAX: Final = 32
 #: A fragment that can touch at most this many rows is run in one go on a worker thread instead of as a stream.
 SMALL_FRAGMENT_ROWS_MAX: Final = 131_072
 
+#: Segments with fewer rows have no index of their vectors: all are compared.
+VECTOR_INDEX_ROWS_MIN: Final = 16_384
+#: The most neighbours that knn_match finds in a shard, and that an index is asked for.
+NEAREST_ROWS_MAX: Final = 10_000
 #: ORDER BY _score LIMIT k takes the best k from the text index up to this k (rows a shard); above, all that match are sorted.
 BEST_ROWS_MAX: Final = 10_000
 #: A search whose first shards take longer than this is done by several threads, a shard each: a thread costs some 0.1 ms.
@@ -680,3 +684,45 @@ ENUM_LABEL_BYTES_MAX: Final = 63
 #: Attributes of a composite type with those of the types in it, and types in types: each level doubles the quotes of a value.
 COMPOSITE_ATTRIBUTES_MAX: Final = 1_600
 COMPOSITE_DEPTH_MAX: Final = 6
+#: What a user's function may take for one batch of rows, the memory of its process, and its answer.
+FUNCTION_CALL_S: Final = 10.0
+FUNCTION_MEMORY_BYTES: Final = 512 * MIB
+FUNCTION_RESULT_BYTES_MAX: Final = 64 * MIB
+FUNCTION_SOURCE_CHARS_MAX: Final = 64 * KIB
+#: Processes of functions that work at once, and as many again that wait for work; each is used for so long.
+FUNCTION_PROCESSES_MAX: Final = 4
+FUNCTION_PROCESS_LIFE_S: Final = 120
+#: Between two looks whether its statement is still wanted.
+FUNCTION_POLL_S: Final = 0.02
+
+# --- files and other databases ---------------------------------------------------------------------------------------
+
+#: Rows by which a query infers the types of a file, unless it says another number.
+FILE_SAMPLE_ROWS: Final = 20_000
+#: Columns of a file. Objects with more levels or keys than these have no declared parts.
+FILE_COLUMNS_MAX: Final = 10_000
+FILE_DEPTH_MAX: Final = 16
+FILE_OBJECT_KEYS_MAX: Final = 200
+#: Different calls of read_csv and its kin in one statement, and how many of them a node remembers.
+FILE_CALLS_MAX: Final = 64
+#: Rows of a Parquet file that a query takes at once.
+FILE_BATCH_ROWS: Final = 65_536
+PARQUET_ROW_GROUP_BYTES: Final = 16 * MIB
+#: Threads that wait for files and servers, on behalf of queries.
+EXTERNAL_THREADS_MAX: Final = 16
+#: For a connection to another server, and for each piece of a file from there.
+REMOTE_TIMEOUT_S: Final = 30.0
+REDIRECTS_MAX: Final = 5
+#: A Parquet file that has to be fetched whole, because its server gives no ranges.
+DOWNLOAD_BYTES_MAX: Final = 16 * 1024 * MIB
+#: COPY statements that go on while no client waits for them.
+BACKGROUND_COPIES_MAX: Final = 16
+#: Between the notices that say how far a COPY is.
+COPY_NOTICE_S: Final = 2.0
+#: Rows that are fetched from another database at once, and connections of a node to such databases.
+FOREIGN_BATCH_ROWS: Final = 10_000
+FOREIGN_CONNECTIONS_MAX: Final = 32
+#: Conditions with more constants are tested here.
+FOREIGN_PARAMETERS_MAX: Final = 10_000
+#: A blob is stored in rows of this size. It is part of the format on disk.
+BLOB_PART_BYTES: Final = 256 * KIB

@@ -7,9 +7,24 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.cluster.table_commands import with_definitions
-from cratepy.errors import DependentObjects, DuplicateObject, SQLParseError
-from cratepy.model.catalog_objects import CatalogObject, UserType, user_types_in
+from cratepy.cluster.roles import forget_relations
+from cratepy.cluster.table_commands import relation_exists, with_definitions
+from cratepy.errors import (
+    DuplicateObject,
+    ObjectInUse,
+    RelationAlreadyExists,
+    ServerAlreadyExists,
+    SQLParseError,
+)
+from cratepy.model.catalog_objects import (
+    CatalogObject,
+    ForeignServer,
+    ForeignTable,
+    UserFunction,
+    UserMapping,
+    UserType,
+    user_types_in,
+)
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.types import DataType, Field, array_of, type_oid
@@ -19,8 +34,16 @@ def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists
     """See :class:`PutObjects`."""
     made = dict(state.objects)
     for new in objects:
+        if isinstance(new, UserMapping | ForeignTable):
+            state.server(new.server)
+        if isinstance(new, ForeignTable) and relation_exists(state, new.name):
+            if if_exists == "fail":
+                raise RelationAlreadyExists(f"Relation '{new.name}' already exists.")
+            continue
         if new.key in made and if_exists == "fail":
-            raise DuplicateObject(f"The {new.key} already exists")
+            raise (ServerAlreadyExists if isinstance(new, ForeignServer) else DuplicateObject)(
+                f"The {new.key} already exists"
+            )
         if new.key not in made or if_exists == "replace":
             made[new.key] = new
     if len(made) > limits.CATALOG_OBJECTS_MAX:
@@ -64,14 +87,19 @@ def drop_objects(state: ClusterState, objects: Sequence[CatalogObject]) -> Clust
         state = replace(state, objects={key: known for key, known in state.objects.items() if key not in keys})
     for dropped in objects:
         if user := next(_users(state, dropped), None):
-            raise DependentObjects(f"Cannot drop {dropped.key}. It is in use by {user}")
-    return state
+            raise ObjectInUse(f"Cannot drop {dropped.key}. It is in use by {user}")
+    tables = [dropped.name for dropped in objects if isinstance(dropped, ForeignTable)]
+    return replace(state, roles=forget_relations(state.roles, tables)) if tables else state
 
 
 def _users(state: ClusterState, used: CatalogObject) -> Iterator[str]:
     def is_in(outer: DataType) -> bool:
         return isinstance(used, UserType) and type_oid(used.type) in map(type_oid, user_types_in(outer))
 
+    if not isinstance(used, UserType | UserFunction):
+        users = (known for known in state.objects.values() if isinstance(known, UserMapping | ForeignTable))
+        yield from (known.key for known in users if isinstance(used, ForeignServer) and known.server == used.name.name)
+        return
     for table in (table.definition for table in state.tables.values() if table.definition.is_relation):
         yield from (f"column '{c.name}' of table '{table.name}'" for c in table.columns if is_in(c.type))
         yield from (f"{place} of table '{table.name}'" for place, text in _expressions(table) if used.sql_name in text)

@@ -25,6 +25,7 @@ from cratepy.errors import (
     SchemaUnknown,
     SQLParseError,
 )
+from cratepy.model.catalog_objects import UserMapping
 from cratepy.model.commands import (
     AbortSnapshot,
     AddColumns,
@@ -195,6 +196,7 @@ def _changed_by(state: ClusterState, command: Command, avoided: Collection[str])
 def _check_owns_nothing(state: ClusterState, user: str) -> None:
     owned = [f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user]
     owned += [f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user]
+    owned += [f"The {one.key}" for one in state.defined(UserMapping) if one.name.name == user]
     if owned:
         raise DependentObjects(f"User '{user}' cannot be dropped. {owned[0]} needs to be dropped first.")
 

@@ -24,6 +24,7 @@ from cratepy.errors import (
     SQLParseError,
     VersionConflict,
 )
+from cratepy.model.catalog_objects import ForeignTable
 from cratepy.model.commands import (
     AddColumns,
     AlterTableSettings,
@@ -348,6 +349,7 @@ def relation_exists(state: ClusterState, name: RelationName) -> bool:
         str(name) in state.views
         or state.table(name) is not None
         or any(known.name == name for known in state.sequences.values())
+        or any(known.name == name for known in state.defined(ForeignTable))
     )
 
 

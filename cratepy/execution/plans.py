@@ -5,17 +5,24 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, assert_never
 
+import trio
+
 from cratepy.clock import Clock
 from cratepy.errors import UnsupportedFeature
 from cratepy.execution.chains import run_chain
 from cratepy.execution.commands.alter_cluster import Steering
 from cratepy.execution.commands.passwords import run_role
 from cratepy.execution.commands.statements import Killer, explain, run_command, wants_no_rows
+from cratepy.execution.external import ExternalData
 from cratepy.execution.files.copy_to import Exporter
+from cratepy.execution.files.readers import Readers
 from cratepy.execution.mirroring.mirror_service import MirrorService
+from cratepy.execution.outside import Outside
 from cratepy.execution.results import Result
 from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.model.catalog_objects import UserFunction
+from cratepy.model.commands import PutObjects
 from cratepy.model.expressions import Expression
 from cratepy.model.plan import (
     ChainPlan,
@@ -36,6 +43,7 @@ from cratepy.model.plan import (
     ExecutePlan,
     ExplainPlan,
     FetchPlan,
+    ImportSchemaPlan,
     InsertPlan,
     KillPlan,
     NoOperationPlan,
@@ -78,6 +86,9 @@ class PlanExecutor:
         steering: Steering,
         snapshots: SnapshotService,
         mirrors: MirrorService,
+        readers: Readers,
+        external: ExternalData,
+        outside: Outside,
         run_query: Callable[[QueryPlan, StatementContext], Awaitable[Result]],
         count: Callable[[RowCount], Awaitable[int]],
         value_of: Callable[[Expression, StatementContext], Any],
@@ -92,7 +103,9 @@ class PlanExecutor:
         self._run_query = run_query
         self._count = count
         self._value_of = value_of
-        self._exporter = Exporter(cluster=cluster, run_query=run_query)
+        self._exporter = Exporter(cluster=cluster, run_query=run_query, outside=outside)
+        self._readers = readers
+        self._external = external
 
     async def execute(self, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Within the scope of the statement's job."""
@@ -106,21 +119,29 @@ class PlanExecutor:
             case ChainPlan():
                 return await self._chain(plan, compiled, context)
             case CopyFromPlan():
-                return await self._writes.copy_from(plan, context)
+                return await self._readers.copy_from(plan, compiled, context)
             case CopyToPlan():
                 return await self._exporter.copy_to(plan, context)
             case RefreshPlan():
                 return await self._writes.refresh(plan)
             case OptimizePlan():
                 return await self._writes.optimize(plan, context)
+            case ImportSchemaPlan():
+                tables = await (await self._external.foreign()).tables(plan, context.user)
+                await run_command(PutObjects(objects=tuple(tables)), self._cluster)
+                return Result(rowcount=len(tables))
+            case CommandPlan(command=PutObjects(objects=(UserFunction() as function,))):
+                from cratepy.functions.sandbox.calls import check_function
+
+                await trio.to_thread.run_sync(check_function, function, abandon_on_cancel=True)
+                return await run_command(plan.command, self._cluster)
             case CommandPlan():
                 table_uuid = wants_no_rows(plan.command)
                 if table_uuid is not None:
                     await self._check_empty(table_uuid, context)
                 return await run_command(plan.command, self._cluster)
             case CreateTableAsPlan():
-                created = await run_command(plan.command, self._cluster)
-                return created if created.rowcount == 0 else await self._writes.insert(plan.insert, context)
+                return await self._create_as(plan, context)
             case ClusterPlan():
                 return await self._steering.run(plan, context)
             case PutRepositoryPlan() | CreateSnapshotPlan() | DropSnapshotPlan() | RestoreSnapshotPlan():
@@ -166,6 +187,15 @@ class PlanExecutor:
                 raise AssertionError(f"{type(plan).__name__} is the session's")
             case _:
                 assert_never(plan)
+
+    async def _create_as(self, plan: CreateTableAsPlan, context: StatementContext) -> Result:
+        """Everybody sees the rows of the new table at once."""
+        created = await run_command(plan.command, self._cluster)
+        if created.rowcount == 0:
+            return created
+        result = await self._writes.insert(plan.insert, context)
+        await self._writes.refresh(RefreshPlan(tables=(plan.insert.table_uuid,)))
+        return result
 
     async def _chain(self, plan: ChainPlan, compiled: CompiledStatement, context: StatementContext) -> Result:
         async def run(step: Plan, given: StatementContext) -> Result:

@@ -11,10 +11,12 @@ from __future__ import annotations
 import logging
 import tempfile
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.clock import Clock
@@ -24,6 +26,7 @@ from cratepy.errors import (
     CrateError,
     JobKilled,
     StaleRouting,
+    TooManyRequests,
 )
 from cratepy.execution.access.searchable_copies import SearchableCopies
 from cratepy.execution.access.short_searches import ShortSearches
@@ -36,10 +39,13 @@ from cratepy.execution.distributed.runs import RunTable
 from cratepy.execution.distributed.unroutable import unroutable_error
 from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.external import ExternalData
 from cratepy.execution.fast_path import Starter
+from cratepy.execution.files.readers import Readers
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
 from cratepy.execution.mirroring.mirror_service import MirrorService
+from cratepy.execution.outside import Outside
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.plans import PlanExecutor
 from cratepy.execution.replication.replicator import Replicator
@@ -55,6 +61,7 @@ from cratepy.execution.upkeep.shards import ShardKeeper
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import value_of
 from cratepy.model.expressions import Expression
+from cratepy.model.external import FileCall, FileTable
 from cratepy.model.plan import (
     ChainPlan,
     CompiledStatement,
@@ -92,7 +99,11 @@ class ExecutionService:
         sessions: Callable[[], Sequence[SessionEntry]] = no_entries,
         places: RepositoryPlaces = NO_PLACES,
         sequences: Sequences | None = None,
+        outside: Outside | None = None,
     ) -> None:
+        outside = outside or Outside()
+        self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state)
+        self._background_copies = 0
         self._cluster = cluster
         self._store = store
         self._clock = clock
@@ -112,6 +123,7 @@ class ExecutionService:
             spill_path=spill_path if spill_path is not None else Path(tempfile.gettempdir()),
             name_of=self._node_name,
             clock=clock,
+            external=self.external,
         )
         self._queries = QueryRunner(cluster=cluster, store=store, parts=self._parts, runs=self._runs)
         self._snapshots = SnapshotService(
@@ -149,6 +161,7 @@ class ExecutionService:
             engine=engine,
             transport=cluster.transport,
             sequences=sequences,
+            outside=outside,
             run_query=self.run_query,
             show_everywhere=self._replicator.show_everywhere,
             clock=clock,
@@ -163,6 +176,7 @@ class ExecutionService:
             run=self._run_started,
             name_of=self._node_name,
         )
+        self._readers = Readers(cluster, copy=self._writes.copy_from, execute=partial(self.execute, timeout_s=None))
         self._plans = PlanExecutor(
             cluster=cluster,
             clock=clock,
@@ -171,6 +185,9 @@ class ExecutionService:
             steering=self.steering,
             snapshots=self._snapshots,
             mirrors=self._mirrors,
+            readers=self._readers,
+            external=self.external,
+            outside=outside,
             run_query=self.run_query,
             count=self._queries.count,
             value_of=self._value_of,
@@ -189,6 +206,7 @@ class ExecutionService:
             self._killer.start()
             self.steering.register()
             self._writes.register()
+            self._readers.register()
             nursery.start_soon(self._replicator.run)
             nursery.start_soon(self._keeper.run)
             nursery.start_soon(self._snapshots.run)
@@ -213,6 +231,8 @@ class ExecutionService:
         if rows is not None:
             return Result(columns=compiled.columns, rows=rows)
         await self._check_master(compiled.plan)
+        if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
+            return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
         job = self._jobs.start(context, classification=classification(compiled.plan), timeout_s=timeout_s)
         try:
             result = await self.rerouting.repeated(
@@ -226,6 +246,38 @@ class ExecutionService:
         if not isinstance(compiled.plan, QueryPlan):
             self._jobs.finish(job, error=None, rowcount=result.rowcount)
         return result
+
+    def _copy_in_background(self, compiled: CompiledStatement, context: StatementContext) -> Result:
+        """Its end is told in sys.jobs_log and in the node's log."""
+        if self._starter.nursery is None or self._background_copies >= limits.BACKGROUND_COPIES_MAX:
+            raise TooManyRequests(
+                f"A node runs at most {limits.BACKGROUND_COPIES_MAX} COPY statements that nobody waits for"
+            )
+
+        async def copy() -> None:
+            try:
+                told = (await self.execute(compiled, context, timeout_s=None)).warnings
+            except CrateError as error:
+                told = (error.message,)
+            finally:
+                self._background_copies -= 1
+            for text in told:
+                log.warning("job %s: %r", context.job_id, text)
+
+        self._background_copies += 1
+        self._starter.nursery.start_soon(copy)
+        return Result(notices=(f"COPY goes on as job {context.job_id}: see sys.jobs, then sys.jobs_log",))
+
+    async def describe_files(self, call: FileCall, context: StatementContext, *, timeout_s: float | None) -> FileTable:
+        """The columns of files. That may take as long as reading them, so it is a job."""
+        job = self._jobs.start(context, classification="MANAGEMENT", timeout_s=timeout_s)
+        try:
+            with job.scope():
+                table = await self.external.describe(call)
+        except BaseException as raised:
+            raise self._failed(job, raised) from None
+        self._jobs.finish(job, error=None, rowcount=0)
+        return table
 
     def start(
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
@@ -327,7 +379,7 @@ class ExecutionService:
             operations_log=self._jobs.operations_log,
             shards=self._store.shards,
             sessions=self.sessions,
-            progress=self._progress,
+            progress=self.progress,
             data_path=str(self._store.path),
             recoveries=self._replicator.recoveries,
             disk_problem=lambda: self._cluster.problem,
@@ -342,7 +394,7 @@ class ExecutionService:
         state = self._cluster.state  # newer than the list
         return [uuid for uuid in on_disk if uuid not in state.tables]
 
-    def _progress(self, job_id: str) -> JobProgress | None:
+    def progress(self, job_id: str) -> JobProgress | None:
         copy = self._writes.copy_progress(job_id)
         if copy is None:
             return None

@@ -15,6 +15,7 @@ from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, Schem
 from cratepy.functions.catalog_names import format_type, type_oid_of_name
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog_facts import CatalogFacts
+from cratepy.model.catalog_objects import ForeignTable, UserFunction
 from cratepy.model.names import DEFAULT_SCHEMA, RelationName, quote_identifier
 from cratepy.model.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid, system_relation_oids
 from cratepy.model.plan import StatementContext
@@ -92,6 +93,9 @@ def _index(context: StatementContext) -> _Index:
     for view in facts.views:
         index.add(view.oid, view.name)
         index.views[view.oid] = view
+    for foreign in facts.objects:
+        if isinstance(foreign, ForeignTable):
+            index.add(foreign.oid, foreign.name)
     for sequence in facts.sequences:
         index.add(sequence.oid, sequence.name)
         index.sequences[sequence.oid] = sequence
@@ -270,7 +274,7 @@ def _is_type_visible(context: StatementContext, oid: int) -> bool:
     return all(_to_regtype(context, quote_identifier(kind.name)) == kind.oid for kind in types)
 
 
-def _declaration(name: str, types: str, row: Callable[..., object], *, takes_null: bool = False) -> Declaration:
+def catalog_function(name: str, types: str, row: Callable[..., object], *, takes_null: bool = False) -> Declaration:
     return Declaration(
         name=name,
         signatures=signatures(*types.split("; ")),
@@ -298,24 +302,24 @@ def _schemas(context: StatementContext) -> set[str]:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    _declaration("_regclass_text", "regclass -> text", _regclass_text),
-    _declaration("_regclass", "text -> regclass", _regclass),
-    _declaration("_regnamespace", "integer -> text; text -> integer", _regnamespace),
-    _declaration("obj_description", "integer,text -> text; integer -> text", _comment),
-    _declaration("col_description", "integer,integer -> text", _column_comment),
-    _declaration("pg_is_other_temp_schema", "integer -> boolean", _is_other_temporary),
-    _declaration("currval", "text -> bigint; regclass -> bigint", _current_value),
-    _declaration("lastval", "-> bigint", _current_value),
-    _declaration("pg_get_serial_sequence", "text,text -> text", _serial_sequence),
-    _declaration("to_regtype", "text -> regtype", _to_regtype),
-    _declaration("_regtype", "text -> regtype", _regtype),
-    _declaration("_regtype_text", "regtype -> text", _format_type),
-    _declaration("format_type", "integer,integer -> text", _format_type, takes_null=True),
-    _declaration("pg_type_is_visible", "integer -> boolean", _is_type_visible),
-    _declaration("to_regclass", "text -> regclass", _to_regclass),
-    _declaration("pg_table_is_visible", "integer -> boolean", _is_visible),
-    _declaration("pg_get_constraintdef", "integer -> text; integer,boolean -> text", _constraint),
-    _declaration("pg_get_indexdef", "integer -> text; integer,integer,boolean -> text", _index_of),
+    catalog_function("_regclass_text", "regclass -> text", _regclass_text),
+    catalog_function("_regclass", "text -> regclass", _regclass),
+    catalog_function("_regnamespace", "integer -> text; text -> integer", _regnamespace),
+    catalog_function("obj_description", "integer,text -> text; integer -> text", _comment),
+    catalog_function("col_description", "integer,integer -> text", _column_comment),
+    catalog_function("pg_is_other_temp_schema", "integer -> boolean", _is_other_temporary),
+    catalog_function("currval", "text -> bigint; regclass -> bigint", _current_value),
+    catalog_function("lastval", "-> bigint", _current_value),
+    catalog_function("pg_get_serial_sequence", "text,text -> text", _serial_sequence),
+    catalog_function("to_regtype", "text -> regtype", _to_regtype),
+    catalog_function("_regtype", "text -> regtype", _regtype),
+    catalog_function("_regtype_text", "regtype -> text", _format_type),
+    catalog_function("format_type", "integer,integer -> text", _format_type, takes_null=True),
+    catalog_function("pg_type_is_visible", "integer -> boolean", _is_type_visible),
+    catalog_function("to_regclass", "text -> regclass", _to_regclass),
+    catalog_function("pg_table_is_visible", "integer -> boolean", _is_visible),
+    catalog_function("pg_get_constraintdef", "integer -> text; integer,boolean -> text", _constraint),
+    catalog_function("pg_get_indexdef", "integer -> text; integer,integer,boolean -> text", _index_of),
     Declaration(
         name="pg_get_viewdef",
         signatures=signatures(
@@ -352,6 +356,11 @@ def facts_for(state: ClusterState, user: str) -> CatalogFacts:
         state.roles,
         tuple(sequence for sequence in state.all_sequences() if access.sees(*sequence.guarded_as)),
         tuple(kind.named for kind in state.user_types() if kind.named),
+        tuple(
+            one
+            for one in state.objects.values()
+            if isinstance(one, ForeignTable | UserFunction) and access.sees(*_parts(one.name))
+        ),
     )
     _FACTS[:] = [(state, user, made)]
     return made

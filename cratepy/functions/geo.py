@@ -12,11 +12,15 @@ import math
 from collections.abc import Callable
 from typing import Any, Final
 
+import numpy as np
+import pyarrow as pa
+
 from cratepy.errors import SQLParseError
 from cratepy.functions import shape_relations
 from cratepy.functions.shape_kernels import points_within
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.values import float32
+from cratepy.model import compute as pc
 from cratepy.model.types import DataType
 
 #: Lucene's SloppyMath uses the mean radius of WGS 84.
@@ -87,6 +91,18 @@ def _vector_similarity(left: list[float], right: list[float]) -> float:
     return float32(1 / (1 + math.fsum((a - b) ** 2 for a, b in zip(left, right, strict=True))))
 
 
+def _vector_similarities(left: pa.Array, right: pa.Array) -> pa.Array:
+    is_known = pc.and_(left.is_valid(), right.is_valid())
+    left, right = left.filter(is_known), right.filter(is_known)
+    if not left.value_lengths().equals(right.value_lengths()):
+        raise SQLParseError("Vectors must have same length")
+    with np.errstate(all="ignore"):
+        squares = np.subtract(np.asarray(left.flatten()), np.asarray(right.flatten()), dtype=np.float64) ** 2
+        sums = np.bincount(np.asarray(left.value_parent_indices()), squares, len(left))
+    found = pa.array((1 / (1 + sums)).astype(np.float32))
+    return pc.replace_with_mask(pa.nulls(len(is_known), pa.float32()), is_known, found)
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(name="latitude", signatures=signatures("geo_point -> double"), row=lambda point: float(point[1])),
     Declaration(name="longitude", signatures=signatures("geo_point -> double"), row=lambda point: float(point[0])),
@@ -100,6 +116,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="vector_similarity",
         signatures=signatures("float_vector,float_vector -> real"),
         row=_vector_similarity,
+        arrow=lambda _arguments, _result: _vector_similarities,
     ),
     Declaration(
         name="within",

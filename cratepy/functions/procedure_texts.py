@@ -9,9 +9,12 @@ from __future__ import annotations
 import functools
 from typing import Final
 
+from cratepy.functions.catalog import catalog_function
 from cratepy.functions.catalog_names import format_type
-from cratepy.functions.signatures import Declaration, Signature, signatures
+from cratepy.functions.signatures import Declaration, Signature
+from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.oids import procedure_oid
+from cratepy.model.plan import StatementContext
 from cratepy.model.types import DataType, type_oid
 
 #: PostgreSQL's pseudo types for what may be of any type.
@@ -36,6 +39,18 @@ def _by_oid() -> dict[int, tuple[str, Signature]]:
     return {procedure_oid(name): (kind, signature) for name, kind, signature in registry.procedures()}
 
 
+def _described(context: StatementContext, oid: int) -> tuple[str, Signature | None]:
+    own = _of_user(context, oid)
+    if own is not None:
+        return "f", Signature(parameters=own.parameters, result=own.result)
+    return _by_oid().get(oid, ("", None))
+
+
+def _of_user(context: StatementContext, oid: int) -> UserFunction | None:
+    objects = () if context.catalog is None else context.catalog.objects
+    return next((one for one in objects if isinstance(one, UserFunction) and procedure_oid(one.key) == oid), None)
+
+
 def _type_text(data_type: DataType) -> str:
     if data_type.kind == "text":
         return "text"  # as the documentation writes it; its oid is that of varchar
@@ -45,15 +60,15 @@ def _type_text(data_type: DataType) -> str:
     return _SHOWN.get(oid) or str(format_type(oid, None))
 
 
-def _result(oid: int) -> str | None:
-    kind, signature = _by_oid().get(oid, ("", None))
+def _result(context: StatementContext, oid: int) -> str | None:
+    kind, signature = _described(context, oid)
     if signature is None:
         return None
     return f"SETOF {_type_text(signature.result)}" if kind == "s" else _type_text(signature.result)
 
 
-def _arguments(oid: int) -> str | None:
-    _, signature = _by_oid().get(oid, ("", None))
+def _arguments(context: StatementContext, oid: int) -> str | None:
+    _, signature = _described(context, oid)
     if signature is None:
         return None
     plain = len(signature.parameters) - signature.variadic
@@ -61,13 +76,14 @@ def _arguments(oid: int) -> str | None:
     return ", ".join(text if index < plain else f"VARIADIC {text}" for index, text in enumerate(texts))
 
 
-def _is_visible(oid: int) -> bool:
-    return oid in _by_oid()
+def _is_visible(context: StatementContext, oid: int) -> bool:
+    own = _of_user(context, oid)
+    return oid in _by_oid() if own is None else own.name.schema in context.search_path
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(name="pg_get_function_result", signatures=signatures("integer -> text"), row=_result),
-    Declaration(name="pg_get_function_arguments", signatures=signatures("integer -> text"), row=_arguments),
-    Declaration(name="pg_get_function_identity_arguments", signatures=signatures("integer -> text"), row=_arguments),
-    Declaration(name="pg_function_is_visible", signatures=signatures("integer -> boolean"), row=_is_visible),
+    catalog_function("pg_get_function_result", "integer -> text", _result),
+    catalog_function("pg_get_function_arguments", "integer -> text", _arguments),
+    catalog_function("pg_get_function_identity_arguments", "integer -> text", _arguments),
+    catalog_function("pg_function_is_visible", "integer -> boolean", _is_visible),
 )

@@ -45,6 +45,7 @@ from cratepy.functions import (
 from cratepy.functions.conversions import can_cast
 from cratepy.functions.numeric_bounds import bounded_result
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, bind
+from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.model.types import DataType, array_of
 
 __all__ = [
@@ -116,7 +117,7 @@ _TABLES: Final = {
 
 def declaration_of(name: str) -> Declaration:
     """The declaration of a canonical scalar name in a plan."""
-    return _SCALARS[name]
+    return user_declaration(name) if name.startswith(USER_FUNCTION) else _SCALARS[name]
 
 
 def aggregate_of(name: str) -> Declaration:
@@ -153,6 +154,10 @@ def overload(name: str, argument_types: Sequence[DataType]) -> str:
         if prefix is not None and (own := prefix + _plain(name)) in _SCALARS:
             return own
     return name
+
+
+def is_built_in(name: str) -> bool:
+    return is_scalar(name) or is_aggregate(name) or is_window(name) or is_table_function(name)
 
 
 def is_scalar(name: str) -> bool:

@@ -41,6 +41,8 @@ class AccessPath(StrEnum):
     TOP_K = "top_k"
     #: Text indexes find the rows of a MATCH and of selective ``=``, IN and LIKE. Closed: every row is tested.
     TEXT_INDEX = "text_index"
+    #: knn_match asks the indexes of vectors, which may miss a neighbour.
+    VECTOR_INDEX = "vector_index"
     #: Parts of objects are read from columns of their own. Closed: out of the whole object.
     OBJECT_PARTS = "object_parts"
     #: Blocks whose statistics rule out the filter are not read.
@@ -62,6 +64,12 @@ def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
     """Whether a session with these settings may take the path."""
     closed = settings.get(CLOSED_PATHS)
     return closed is None or path not in str(closed).split(", ")
+
+
+def off_event_loop(settings: Mapping[str, SettingValue]) -> dict[str, SettingValue]:
+    """The settings with those paths closed, too, that compute expressions on the event loop or row by row."""
+    paths = AccessPath.EVENT_LOOP, AccessPath.FEW_ROWS, AccessPath.SINGLE_WRITES, AccessPath.UNNESTED_ARRAYS
+    return {**settings, CLOSED_PATHS: checked_paths(",".join((*paths, str(settings.get(CLOSED_PATHS, "")))))}
 
 
 def checked_paths(text: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.model.catalog_objects import ForeignTable, UserFunction
 from cratepy.model.roles import Role
 from cratepy.model.schema import TableDefinition, ViewDefinition
 from cratepy.model.sequences import SequenceDefinition
@@ -19,3 +20,4 @@ class CatalogFacts(msgspec.Struct, frozen=True):
     roles: dict[str, Role] = {}
     sequences: tuple[SequenceDefinition, ...] = ()
     types: tuple[NamedType, ...] = ()
+    objects: tuple[ForeignTable | UserFunction, ...] = ()

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterator
 
 import msgspec
 
 from cratepy.model.names import RelationName, quoted_name
-from cratepy.model.types import DataType, innermost
+from cratepy.model.types import DataType, Field, innermost
 
 
 class _Defined(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="$"):
@@ -16,7 +17,7 @@ class _Defined(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
     @property
     def sql_name(self) -> str:
         """As defaults, checks and generated columns are stored with it."""
-        return quoted_name(self.name.schema, self.name.name)
+        return quoted_name(*filter(None, (self.name.schema, self.name.name)))
 
     @property
     def key(self) -> str:
@@ -39,7 +40,62 @@ class UserType(_Defined, frozen=True, kw_only=True, tag="type"):
         return (self.type,)
 
 
-CatalogObject = UserType
+class UserFunction(_Defined, frozen=True, kw_only=True, tag="function"):
+    """``source`` defines a function of the same name in ``javascript`` or ``python``. An aggregate is called with the values of a group."""
+
+    parameters: tuple[DataType, ...]
+    result: DataType
+    language: str
+    source: str
+    is_aggregate: bool = False
+
+    @property
+    def specific_name(self) -> str:
+        return f"{self.name.name}({', '.join(kind.name for kind in self.parameters)})"
+
+    @property
+    def key(self) -> str:
+        return f"function {self.sql_name}{self.specific_name.removeprefix(self.name.name)}"
+
+    @property
+    def types(self) -> tuple[DataType, ...]:
+        return (*self.parameters, self.result)
+
+
+class ForeignServer(_Defined, frozen=True, kw_only=True, tag="server"):
+    """Another database. Its name has no schema."""
+
+    wrapper: str
+    owner: str
+    options: dict[str, str]
+
+
+class UserMapping(_Defined, frozen=True, kw_only=True, tag="user mapping"):
+    """How the user whose name it has, or ``public``, logs in to a server."""
+
+    server: str
+    options: dict[str, str] = {}
+
+    @property
+    def key(self) -> str:
+        return f"user mapping {quoted_name(self.server, self.name.name)}"
+
+
+class ForeignTable(_Defined, frozen=True, kw_only=True, tag="foreign table"):
+    server: str
+    columns: tuple[Field, ...]
+    options: dict[str, str]
+
+    @property
+    def oid(self) -> int:
+        return 0x6000_0000 | (zlib.crc32(self.key.encode()) & 0x1FFF_FFFF)
+
+    @property
+    def types(self) -> tuple[DataType, ...]:
+        return tuple(column.type for column in self.columns)
+
+
+CatalogObject = UserType | UserFunction | ForeignServer | UserMapping | ForeignTable
 
 
 def user_type(data_type: DataType) -> UserType:

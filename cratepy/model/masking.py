@@ -13,7 +13,7 @@ MASK: Final = "'********'"
 _QUOTED: Final = r"(?:'(?:[^']|'')*(?:'|\Z)|\$\$.*?(?:\$\$|\Z))"
 #: ``password = '…'``, ``PASSWORD '…'``, ``"secret_key" = '…'``. Blanks are bounded: a text may consist of them.
 _NAMED: Final = re.compile(
-    r"(\b(?:password|access_key|secret_key|account_key|sas_token|private_key|key|token)\"?\s{0,20}(?:[=:]\s{0,20})?)"
+    r"(\b(?:password|access_key|secret_key|account_key|sas_token|private_key|key|token)\"?\s{0,20}(?:[=:]>?\s{0,20})?)"
     rf"[eE]?{_QUOTED}",
     re.IGNORECASE | re.DOTALL,
 )
@@ -25,6 +25,10 @@ _OF_REPOSITORIES: Final = re.compile(
 #: The connection string of a subscription, whatever is in it.
 _CONNECTION: Final = re.compile(rf"(\bconnection\s{{0,200}})[eE]?{_QUOTED}", re.IGNORECASE | re.DOTALL)
 _IN_PARAMETERS: Final = re.compile(r"([?&]password=)(?:[^']|'')+", re.IGNORECASE)
+#: What signs an address.
+_SIGNATURES: Final = re.compile(r"([?&][\w-]{0,30}(?:password|sig|signature|token|key)=)[^&\s']+", re.IGNORECASE)
+#: Who knows the address of an upload can read it.
+_UPLOADS: Final = re.compile(r"upload://[\w-]+")
 #: One of these is in every text with a secret.
 _WORDS: Final = ("password", "key", "token", "://")
 #: ``s3://key:secret@host``.
@@ -40,4 +44,6 @@ def masked(text: str) -> str:
         text = _IN_PARAMETERS.sub(r"\g<1>********", _CONNECTION.sub(rf"\g<1>{MASK}", text))
     if "repository" in lowered:
         text = _OF_REPOSITORIES.sub(rf"\g<1>{MASK}", text)
+    text = _UPLOADS.sub("upload://********", text)
+    text = _SIGNATURES.sub(r"\g<1>********", text)
     return _IN_ADDRESSES.sub("://********@", _NAMED.sub(rf"\g<1>{MASK}", text))

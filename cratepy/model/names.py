@@ -33,6 +33,9 @@ _FORBIDDEN: Final = frozenset('\\/*?"<>| ,#')
 _SUBSCRIPT: Final = re.compile(r"\['.*'\]|\[\d+\]", re.DOTALL)
 
 
+BLOB_SCHEMA: Final = "blob"
+
+
 def check_relation_name(name: RelationName) -> None:
     """Whether a relation of that name may be made. Raises InvalidRelationName, SQLParseError."""
     if name.schema in SYSTEM_SCHEMAS:

@@ -11,6 +11,7 @@ import zlib
 from functools import cache
 from typing import Final
 
+from cratepy.model.catalog_objects import ForeignTable
 from cratepy.model.names import SUPERUSER, RelationName
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import system_tables
@@ -85,5 +86,5 @@ def relation_oid(state: ClusterState, name: RelationName) -> int | None:
     table = state.table(name)
     if table is not None:
         return table.definition.oid
-    view = state.views.get(str(name))
+    view = state.views.get(str(name)) or next((one for one in state.defined(ForeignTable) if one.name == name), None)
     return None if view is None else view.oid

@@ -218,6 +218,11 @@ class CopyFromPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_from", 
     returns_summary: bool
     #: PARTITION: columns and the SQL values that they have in every row, whatever the files say.
     partition: tuple[tuple[str, Any], ...] = ()
+    #: The nodes that ``node_filters`` leave; None without that option.
+    nodes: tuple[str, ...] | None = None
+    #: Once readers are chosen: this one's number, and among how many the files are divided.
+    share: tuple[int, int] | None = None
+    waits: bool = True
 
 
 class CopyToPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_to", kw_only=True):
@@ -233,7 +238,10 @@ class CopyToPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_to", kw_o
     partition_columns: int = 0
     #: Keys of an object per line; None: an array per line.
     names: tuple[str, ...] | None
-    is_gzip: bool
+    compression: str | None = None
+    is_parquet: bool = False
+    bucket: dict[str, str] = {}
+    waits: bool = True
 
 
 class CopyStreamPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_stream", kw_only=True):
@@ -284,6 +292,16 @@ class ReadPublicationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="read_
     """What a subscriber asks: see :mod:`cratepy.execution.mirroring.publisher`."""
 
     request: Expression
+
+
+class ImportSchemaPlan(msgspec.Struct, frozen=True, tag_field="$", tag="import_schema", kw_only=True):
+    """IMPORT FOREIGN SCHEMA, limited to ``tables`` or without them."""
+
+    server: str
+    remote_schema: str
+    schema: str
+    tables: tuple[str, ...]
+    is_limited: bool
 
 
 class CreateTableAsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_as", kw_only=True):
@@ -499,6 +517,7 @@ Plan = (
     | CopyStreamPlan
     | CommandPlan
     | CreateTableAsPlan
+    | ImportSchemaPlan
     | RefreshPlan
     | OptimizePlan
     | SetPlan
@@ -547,8 +566,11 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     state_version: int = 0
     #: A function in it needs :attr:`StatementContext.catalog`.
     reads_catalog: bool = False
+    calls_user_functions: bool = False
     #: Whether ``text`` is compiled again when the routing is stale; else the statement fails.
     may_recompile: bool = True
+    #: See :class:`SessionView`.
+    sees_blob_parts: bool = False
     #: Told with every result.
     notices: tuple[str, ...] = ()
 
@@ -578,6 +600,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     drawn: dict[str, int] | None = None
     #: Only for statements that ask for names and definitions by oid (``regclass::text``, ``pg_get_indexdef``).
     catalog: CatalogFacts | None = None
+    #: Then none of its expressions is computed on the event loop.
+    calls_user_functions: bool = False
     #: What ``set_config`` wrote while the statement ran on its handler, and whether locally; the session takes it over afterwards.
     written_settings: dict[str, tuple[str, bool]] = {}
 

@@ -20,6 +20,7 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.model.expressions import Expression, SortKey
+from cratepy.model.external import FileTable, ForeignQuery
 from cratepy.model.names import RelationName
 from cratepy.model.search import IndexedSource
 from cratepy.model.types import BOOLEAN, DataType
@@ -44,6 +45,10 @@ class ScanColumn(msgspec.Struct, frozen=True):
 
 #: Sources of the boolean columns that say whether a row satisfies a MATCH: ``_match_0``, ``_match_1``, …
 MATCH_SOURCE_PREFIX: Final = "_match_"
+
+
+#: The kind of a match that is a knn_match: its ``text`` is the vector, its one late option the number of neighbours.
+NEAREST: Final = "nearest"
 
 
 class TextMatch(msgspec.Struct, frozen=True, kw_only=True):
@@ -141,6 +146,16 @@ class SystemScan(msgspec.Struct, frozen=True, tag_field="$", tag="sys", kw_only=
     table: RelationName
     columns: tuple[ScanColumn, ...]
     filter: Expression | None = None
+
+
+class ExternalScan(SystemScan, frozen=True, tag="ext", kw_only=True):
+    """The rows of files or of a foreign table. As those of a system table they are in no shard, and the handler makes them.
+
+    It may stop when ``limit`` rows have passed the filter.
+    """
+
+    origin: FileTable | ForeignQuery
+    limit: int | None = None
 
 
 class TableFunction(msgspec.Struct, frozen=True, tag_field="$", tag="tfn", kw_only=True):
@@ -293,6 +308,7 @@ Relation = (
     | KeyRead
     | RowCount
     | SystemScan
+    | ExternalScan
     | TableFunction
     | Values
     | Filter

@@ -19,8 +19,10 @@ from cratepy.model.schema import SettingValue
 from cratepy.model.temporary import belongs_to, is_temporary
 
 #: Queries; changes of rows; tables, views and the like; administration.
-Permission = Literal["DQL", "DML", "DDL", "AL"]
+Permission = Literal["DQL", "DML", "DDL", "AL", "FILES", "PYTHON"]
 PERMISSIONS: Final[tuple[Permission, ...]] = ("DQL", "DML", "DDL", "AL")
+#: To read the nodes' files and fetch addresses; to write functions in Python. They hold for the cluster, and ALL does not give them.
+NODE_PERMISSIONS: Final[tuple[Permission, ...]] = ("FILES", "PYTHON")
 #: Schemas that everybody may read: they show to each what it may know of.
 OPEN_SCHEMAS: Final = frozenset({"information_schema", "pg_catalog"})
 

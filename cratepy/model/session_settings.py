@@ -1,7 +1,7 @@
 """Session settings: what SET, SHOW, RESET and pg_settings know, as data.
 
 ``SETTINGS`` are the ones CrateDB lists in pg_settings and SHOW ALL; ``SILENT_SETTINGS`` are PostgreSQL's that clients
-ask for by name and CrateDB does not list, and two of our own. The session (``server.session_settings``) keeps the values; a value of a
+ask for by name and CrateDB does not list, and our own. The session (``server.session_settings``) keeps the values; a value of a
 setting that differs from its default travels in ``StatementContext.settings``, which is how ``current_setting`` and
 pg_settings answer for it.
 """
@@ -145,15 +145,22 @@ READ_OWN_WRITES: Final = "read_own_writes"
 UNENFORCED: Final = "unenforced"
 #: ``crate`` or ``postgres``: whose types some columns of pg_catalog have.
 CATALOG_TYPES: Final = "catalog_types"
+#: In which SQL the session's statements are written: ours, or one that sqlglot reads.
+SQL_DIALECT: Final = "sql_dialect"
+SQL_DIALECTS: Final = (
+    "crate", "athena", "bigquery", "clickhouse", "databricks", "doris", "duckdb", "hive", "mysql", "oracle", "postgres", "presto",
+    "redshift", "snowflake", "spark", "sqlite", "starrocks", "teradata", "trino", "tsql",
+)  # fmt: skip
 SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(
     sorted((*_NAMED, *(_rule(name) for name in _OPTIMIZER_RULES)), key=lambda definition: definition.name)
 )
-#: Name → value of settings that are answered by name only: PostgreSQL's, and two of our own.
+#: Name → value of settings that are answered by name only: PostgreSQL's, and our own.
 SILENT_SETTINGS: Final[dict[str, str]] = {
     CLOSED_PATHS: "",
     READ_OWN_WRITES: "on",
     UNENFORCED: "error",
     CATALOG_TYPES: "crate",
+    SQL_DIALECT: "crate",
     "bytea_output": "hex",
     "client_min_messages": "notice",
     "crate_version": CRATEDB_VERSION,

@@ -9,9 +9,12 @@ whichever thread it likes, the event loop's included, need not look through them
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 import msgspec
 
-from cratepy.model.catalog_objects import CatalogObject, UserType, user_types_in
+from cratepy.errors import ResourceUnknown
+from cratepy.model.catalog_objects import CatalogObject, ForeignServer, UserType, user_types_in
 from cratepy.model.mirrors import MirrorCheckpoint
 from cratepy.model.names import RelationName
 from cratepy.model.publications import Publication, Subscription
@@ -22,6 +25,8 @@ from cratepy.model.search import AnalyzerDefinition
 from cratepy.model.sequences import Counter, SequenceDefinition, own_sequences
 from cratepy.model.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.types import DataType, type_oid
+
+_Object = TypeVar("_Object", bound=CatalogObject)
 
 
 class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -172,9 +177,19 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
                 return table
         return None
 
+    def defined(self, kind: type[_Object]) -> list[_Object]:
+        return [known for known in self.objects.values() if isinstance(known, kind)]
+
+    def server(self, name: str) -> ForeignServer:
+        """Raises ResourceUnknown."""
+        found = next((known for known in self.defined(ForeignServer) if known.name.name == name), None)
+        if found is None:
+            raise ResourceUnknown(f"Server `{name}` not found")
+        return found
+
     def user_types(self) -> list[DataType]:
         """Those of CREATE TYPE, and those that came with restored or subscribed tables."""
-        found = {type_oid(known.type): known.type for known in self.objects.values() if isinstance(known, UserType)}
+        found = {type_oid(known.type): known.type for known in self.defined(UserType)}
         for table in self.tables.values():
             for column in table.definition.columns if table.definition.is_relation else ():
                 for kind in user_types_in(column.type):

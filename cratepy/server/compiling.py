@@ -20,6 +20,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooLong
 from cratepy.model.access_paths import AccessPath, is_open
+from cratepy.model.catalog_objects import ForeignTable
 from cratepy.model.expressions import Expression
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.state import ClusterState
@@ -179,7 +180,9 @@ class Compiler:
                 busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
             )
 
-        compiled = await trio.to_thread.run_sync(run) if len(text) > limits.COMPILE_INLINE_CHARS_MAX else run()
+        # The first query beside a foreign table loads sqlglot.
+        is_slow = len(text) > limits.COMPILE_INLINE_CHARS_MAX or state.defined(ForeignTable)
+        compiled = await trio.to_thread.run_sync(run) if is_slow else run()
         if len(compiled) != 1:
             raise ParsingError(f"line 1:1: expected one statement, found {len(compiled)}")
         return compiled[0]

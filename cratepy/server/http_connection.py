@@ -22,11 +22,20 @@ from cratepy import limits
 from cratepy.errors import CrateError, InternalError, NotJoined, ParsingError, Unauthorized, UnsupportedFeature
 from cratepy.execution.results import BulkItem, Result, runs_of
 from cratepy.protocols.http import replies
-from cratepy.protocols.http.requests import BodyRefused, ContinueWanted, Refusal, Request, RequestParser, inflate
+from cratepy.protocols.http.requests import (
+    BodyRefused,
+    ContinueWanted,
+    Refusal,
+    Request,
+    RequestParser,
+    inflate,
+    is_forged,
+)
 from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, flag, parse_body
 from cratepy.records import dataclass
 from cratepy.server.authentication import Authenticator
+from cratepy.server.blobs import BLOB_PATH, answer_blob
 from cratepy.server.conversations import Conversations
 from cratepy.server.host_based import is_local
 from cratepy.server.http_arguments import BulkArguments, argument_types, fitted
@@ -35,6 +44,7 @@ from cratepy.server.readiness import LEVELS, unready_reason
 from cratepy.server.session import BULK_PLANS, Session, SessionServices
 from cratepy.server.slices import rows_per_slice
 from cratepy.server.sockets import ClientGone, ClientSocket
+from cratepy.server.uploads import UPLOAD_PATH, upload
 
 _log = logging.getLogger(__name__)
 
@@ -159,7 +169,13 @@ class HttpConnection:
         except Unauthorized as error:
             self._refuse_login(error, request.headers, is_head=request.method == "HEAD")
             return False
-        if request.path.startswith("/_sql"):
+        if BLOB_PATH.fullmatch(request.path):
+            self._client.write(await answer_blob(self._services, user, request, extra))
+            return request.is_kept_alive
+        if request.path.startswith(("/_sql", UPLOAD_PATH)):
+            if request.method == "POST" and is_forged(request.headers):
+                self._refuse(Refusal(403, "Pages of other sites may not send statements"))
+                return False
             return await self._answer_sql(request, user, extra)
         self._answer_page(request, extra)
         return request.is_kept_alive
@@ -182,7 +198,7 @@ class HttpConnection:
             is_ok = cluster.is_joined
             body = root_body(node_name=settings.node_name, cluster_name=cluster.state.cluster_name, is_ok=is_ok)
             return (200 if is_ok else 503), "application/json", body
-        if request.method not in ("GET", "HEAD"):
+        if request.method not in ("GET", "HEAD") and not path.startswith("/_blobs/"):
             return 405, None, f"{request.method} method is not allowed for [{path}]".encode()
         if path == "/health/live":
             return 200, "application/json", b'{"status":"live"}'
@@ -242,6 +258,10 @@ class HttpConnection:
             started=started,
         )
         try:
+            if request.path.startswith(UPLOAD_PATH):
+                await reply.give(await upload(session, request))
+                session.finish()
+                return request.is_kept_alive
             body = await _plain_body(request, self._settings.body_bytes_max)
             if len(body) <= limits.HTTP_INLINE_BODY_BYTES:
                 read = _read(body)
@@ -326,7 +346,7 @@ class _SqlReply:
             compiled, fitted(request.arguments, types, compiled.parameter_types), is_refreshed=self.is_refreshed
         )
         try:
-            is_kept = await self._reply_result(result)
+            is_kept = await self.give(result)
         finally:
             if result.rows is None:
                 await result.aclose()
@@ -359,7 +379,7 @@ class _SqlReply:
         extra = self.extra + state_header(self.session.services)
         self.client.write(replies.reply(200, body, extra=extra, is_head=self.is_head))
 
-    async def _reply_result(self, result: Result) -> bool:
+    async def give(self, result: Result) -> bool:
         columns = result.columns
         if columns is None:
             count, warnings = result.rowcount, result.warnings

@@ -37,6 +37,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state_log import StateDamaged
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
+from cratepy.execution.outside import Outside
 from cratepy.execution.snapshots.places import RepositoryPlaces
 from cratepy.model import compute
 from cratepy.model.roles import Role
@@ -238,6 +239,11 @@ class _Node:
             memory_bytes=machine.memory_bytes(),
             statement_chars_max=config.statement_max_length,
             places=RepositoryPlaces(config.path_repo, config.repositories_allowed_urls),
+            outside=Outside(
+                allowed_networks=config.files_allowed_networks,
+                allows_local_databases=config.fdw_allow_local,
+                scratch_path=spill,
+            ),
         )
         self._execution = self._statements.execution
         self._listeners: list[HttpServer | PostgresServer] = []

@@ -36,6 +36,7 @@ from cratepy.errors import (
 from cratepy.execution.results import Result
 from cratepy.model.plan import (
     CompiledStatement,
+    CopyFromPlan,
     CopyStreamPlan,
     FetchPlan,
     QueryPlan,
@@ -66,7 +67,7 @@ from cratepy.server.copy_streams import copy_from_client, copy_to_client
 from cratepy.server.portals import Portal, PreparedStatement, check_result_formats
 from cratepy.server.postgres_at_once import AtOnce
 from cratepy.server.postgres_batches import ExecuteBatch, is_batchable
-from cratepy.server.postgres_results import send_all, send_some, write_notices
+from cratepy.server.postgres_results import copy_with_notices, send_all, send_some, write_notices
 from cratepy.server.session import Session, check_parameter_count, command_tag
 from cratepy.server.sockets import ClientGone, ClientSocket
 
@@ -256,6 +257,8 @@ class PostgresConnection:
         plan = compiled.plan
         if isinstance(plan, FetchPlan) and plan.is_move and plan.name in self._portals:
             return await self._move(self._portals[plan.name], plan)
+        if isinstance(plan, CopyFromPlan):
+            return await copy_with_notices(self._client, self.session, compiled, parameters)
         if not isinstance(plan, CopyStreamPlan):
             return await self.session.execute(compiled, parameters)
         if self.session.transaction_status == "E":

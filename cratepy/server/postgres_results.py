@@ -7,6 +7,7 @@ after the client took them. Big batches are encoded on a worker thread, in slice
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -16,10 +17,12 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.results import Result
 from cratepy.model.arrow import JSON_KINDS, from_arrow
+from cratepy.model.plan import CompiledStatement
 from cratepy.protocols.postgres.batches import encode_batch
 from cratepy.protocols.postgres.encoder import notice_response
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.server.portals import Portal
+from cratepy.server.session import Session
 from cratepy.server.session_settings import SessionSettings
 from cratepy.server.slices import rows_per_slice
 from cratepy.server.sockets import ClientSocket
@@ -124,3 +127,30 @@ def write_notices(client: ClientSocket, result: Result, settings: SessionSetting
         client.write(notice_response(warning, severity="WARNING", sqlstate="01000"))
     for notice in result.notices if level != "warning" else ():
         client.write(notice_response(notice, severity="NOTICE", sqlstate="00000"))
+
+
+async def copy_with_notices(
+    client: ClientSocket, session: Session, compiled: CompiledStatement, parameters: Sequence[Any]
+) -> Result:
+    """Run a COPY FROM, and say now and then how far this node is with it."""
+    is_done = trio.Event()
+
+    async def tell() -> None:
+        while not is_done.is_set():
+            with trio.move_on_after(limits.COPY_NOTICE_S):
+                await is_done.wait()
+            if progress := session.services.execution.progress(session.running_job_id or ""):
+                share = f", {progress.bytes_done / progress.bytes_total:.0%}" if progress.bytes_total else ""
+                write_notices(client, Result(notices=(f"COPY: {progress.rows} rows{share}",)), session.settings)
+                await client.flush()
+
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(tell)
+            try:
+                result = await session.execute(compiled, parameters)
+            finally:
+                is_done.set()
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return result

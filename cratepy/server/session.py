@@ -8,9 +8,12 @@ refuses ROLLBACK, which breaks most PostgreSQL drivers). The parse cache is in `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import field
 from typing import Any, Final, Protocol
+
+import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.clock import Clock
@@ -23,14 +26,17 @@ from cratepy.errors import (
     ReadOnlyTransaction,
     RoleUnknown,
     SQLParseError,
+    StatementTooComplex,
     Unauthorized,
 )
+from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog import facts_for
-from cratepy.model.access_paths import CLOSED_PATHS
+from cratepy.model.access_paths import CLOSED_PATHS, off_event_loop
 from cratepy.model.expressions import Expression
+from cratepy.model.external import FileCall, FilesWanted, FileTable
 from cratepy.model.masking import masked
 from cratepy.model.names import SUPERUSER
 from cratepy.model.plan import (
@@ -42,7 +48,9 @@ from cratepy.model.plan import (
     CreateTableAsPlan,
     DeletePlan,
     ExecutePlan,
+    ExplainPlan,
     FetchPlan,
+    ImportSchemaPlan,
     InsertPlan,
     NoOperationPlan,
     Plan,
@@ -60,7 +68,7 @@ from cratepy.model.plan import (
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import SettingValue
 from cratepy.model.searched_tables import is_by_key, searched_tables
-from cratepy.model.session_settings import CATALOG_TYPES, READ_OWN_WRITES, UNENFORCED
+from cratepy.model.session_settings import CATALOG_TYPES, READ_OWN_WRITES, SQL_DIALECT, UNENFORCED
 from cratepy.model.temporary import temporary_schema
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
@@ -91,9 +99,10 @@ _WRITE_PLANS: Final = (
     RestoreSnapshotPlan,
     PutRepositoryPlan,
     SubscribePlan,
+    ImportSchemaPlan,
 )
 #: Statements whose texts may name passwords and keys.
-_PLANS_WITH_SECRETS: Final = (RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
+_PLANS_WITH_SECRETS: Final = (ExplainPlan, RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
 #: Settings that may change a plan; only these are shown to the compiler and part of the cache's key.
 _PLANNING_SETTINGS: Final = frozenset(
     {
@@ -128,6 +137,12 @@ class Execution(Protocol):
         stops_at_error: bool = False,
     ) -> list[BulkItem]: ...
 
+    async def describe_files(
+        self, call: FileCall, context: StatementContext, *, timeout_s: float | None
+    ) -> FileTable: ...
+
+    def progress(self, job_id: str) -> JobProgress | None: ...
+
     async def show_writes(self, tables: Collection[str]) -> None: ...
 
     def cancel(self, job_id: str, reason: CrateError | None = None) -> bool: ...
@@ -149,6 +164,8 @@ class SessionServices:
     compiler: Compiler
     constant_values: ConstantValues | None = None
     sequences: Sequences | None = None
+    #: See :class:`Outside`.
+    uploads: dict[str, bytes] = field(default_factory=dict)
     #: What the sessions of this node have written in blocks that they have committed.
     committed: UnseenWrites = field(default_factory=UnseenWrites)
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
@@ -233,11 +250,17 @@ class Session:
                 for name, value in changed.items()
                 if name in _PLANNING_SETTINGS or name.startswith("optimizer_")
             }
-            self._view = SessionView(user=self.user, search_path=self.settings.search_path, settings=planning)
+            self._view = SessionView(
+                user=self.user,
+                search_path=self.settings.search_path,
+                settings=planning,
+                sees_blob_parts=self.protocol == "blob",
+            )
             self._view_key = (
                 self.user,
                 self.settings.search_path,
                 tuple(sorted(planning.items())),
+                self._view.sees_blob_parts,
                 self.settings.styles,
             )
             self._context_settings = changed
@@ -255,13 +278,25 @@ class Session:
         parameter_types: tuple[DataType | None, ...] = (),
         *,
         origin: tuple[str, int] | None = None,
+        files: Mapping[FileCall, FileTable] = {},
     ) -> CompiledStatement:
-        """One statement, from the node's cache or new."""
+        """One statement, from the node's cache or new. ``files``: those that were looked at for it."""
         self._derive()
+        view = replace(self._view, files=files) if files else self._view
         try:
             compiled = await self.services.compiler.compile(
-                text, parameter_types=parameter_types, view=self._view, view_key=self._view_key, origin=origin
+                text, parameter_types=parameter_types, view=view, view_key=self._view_key, origin=origin
             )
+        except FilesWanted as wanted:
+            if len(files) >= limits.FILE_CALLS_MAX:
+                raise StatementTooComplex(
+                    f"A statement has at most {limits.FILE_CALLS_MAX} calls that read files"
+                ) from None
+            context, timeout_s = self._unplanned(text), self.settings.statement_timeout_s
+            self.running_job_id = context.job_id
+            table = await self.services.execution.describe_files(wanted.call, context, timeout_s=timeout_s)
+            self.finish()
+            return await self.compile(text, parameter_types, origin=origin, files={**files, wanted.call: table})
         except CrateError as error:
             if isinstance(error, NoTemporarySchema) and self._begin_temporary_schema():
                 return await self.compile(text, parameter_types, origin=origin)
@@ -279,6 +314,10 @@ class Session:
 
     async def split(self, text: str) -> list[tuple[int, str]]:
         """The statements of a text with their offsets; several are checked for syntax before the first may run."""
+        dialect = self.settings.changed_values.get(SQL_DIALECT, "crate")
+        # What names pg_catalog was written by a driver.
+        if dialect != "crate" and "pg_catalog." not in text and len(text) <= limits.STATEMENT_CHARS_MAX:
+            return await trio.to_thread.run_sync(_translated, text, str(dialect), abandon_on_cancel=True)
         pieces = split_statements(text)
         if len(pieces) > 1:
             try:
@@ -290,8 +329,11 @@ class Session:
 
     def _note_refused(self, text: str, error: CrateError) -> None:
         """A statement that never became a plan is in sys.jobs_log, too."""
+        self.services.execution.note_refused(self._unplanned(text), error)
+
+    def _unplanned(self, text: str) -> StatementContext:
         services = self.services
-        context = StatementContext(
+        return StatementContext(
             job_id=services.clock.new_id(),
             session_id=self.id,
             handler_id=services.cluster.node_id,
@@ -299,7 +341,6 @@ class Session:
             text=masked(text[: limits.STATEMENT_CHARS_MAX]),
             now_ms=services.clock.wall_ms(),
         )
-        services.execution.note_refused(context, error)
 
     # --- running -----------------------------------------------------------------------------------------------------
 
@@ -425,7 +466,9 @@ class Session:
         services = self.services
         job_id = services.clock.new_id()
         self.running_job_id = self.last_job_id = job_id
-        text = masked(compiled.text) if isinstance(compiled.plan, _PLANS_WITH_SECRETS) else compiled.text
+        # What reads files or defines something is never cached.
+        has_secrets = not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS)
+        text = masked(compiled.text) if has_secrets else compiled.text
         self.last_statement = text
         return StatementContext(
             job_id=job_id,
@@ -437,7 +480,10 @@ class Session:
             parameters=tuple(parameters),
             parameter_types=compiled.parameter_types,
             search_path=self.settings.search_path,
-            settings=self._context_settings,
+            settings=off_event_loop(self._context_settings)
+            if compiled.calls_user_functions
+            else self._context_settings,
+            calls_user_functions=compiled.calls_user_functions,
             backend_pid=self.backend_pid,
             drawn=self.drawn,
             catalog=facts_for(services.cluster.state, self.user) if compiled.reads_catalog else None,
@@ -505,3 +551,9 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
     if isinstance(plan, NoOperationPlan) or result_rowcount < 0 or tag in ("TRUNCATE TABLE", "COMMENT"):
         return tag
     return f"{tag} {result_rowcount}"
+
+
+def _translated(text: str, dialect: str) -> list[tuple[int, str]]:
+    from cratepy.sql.dialects.translation import translated  # It loads all of sqlglot.
+
+    return translated(text, dialect)

@@ -22,6 +22,8 @@ from cratepy.model.session_settings import (
     READ_ONLY_SILENT,
     SETTINGS,
     SILENT_SETTINGS,
+    SQL_DIALECT,
+    SQL_DIALECTS,
     UNENFORCED,
 )
 from cratepy.protocols.postgres.styles import DATE_ORDERS, DATE_STYLES, INTERVAL_STYLES, Styles
@@ -209,6 +211,8 @@ def _checked(name: str, text: str) -> str:
     """The value as SHOW prints it."""
     if name == CLOSED_PATHS:
         return checked_paths(text)
+    if name == SQL_DIALECT:
+        return _one_of(name, text, SQL_DIALECTS)
     if name == CATALOG_TYPES:
         return _one_of(name, text, ("crate", "postgres"))
     if name == UNENFORCED:

@@ -19,6 +19,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.chains import all_rows
 from cratepy.execution.engine.constants import constant_values, fold
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.outside import Outside
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
@@ -64,6 +65,7 @@ class StatementServices:
         statement_chars_max: int = limits.STATEMENT_CHARS_MAX,
         files: FileSystem | None = None,
         places: RepositoryPlaces = NO_PLACES,
+        outside: Outside | None = None,
     ) -> None:
         """``path``: the node's directory; ``files``: the disk it is on, the operating system's unless told otherwise."""
         self._cluster = cluster
@@ -72,6 +74,7 @@ class StatementServices:
         self.engine = Engine(
             memory_bytes=engine_memory_bytes(memory_bytes), spill_path=spill_path, partitions=machine.processors()
         )
+        outside = outside or Outside()
         sequences = Sequences(cluster, self._farthest_value)
         self.execution = ExecutionService(
             cluster=cluster,
@@ -82,6 +85,7 @@ class StatementServices:
             recompile=self._recompile,
             spill_path=spill_path,
             places=places,
+            outside=outside,
             sequences=sequences,
         )
         self.row_counts = RowCounts(cluster=cluster, store=self.store)
@@ -101,6 +105,7 @@ class StatementServices:
             execution=self.execution,
             compiler=compiler,
             constant_values=constant_values,
+            uploads=outside.uploads,
             sequences=sequences,
         )
         self.execution.sessions = self.for_sessions.sessions.entries
@@ -127,7 +132,12 @@ class StatementServices:
         self, compiled: CompiledStatement, context: StatementContext, without: Collection[str]
     ) -> CompiledStatement:
         """The same statement against the newest cluster state, as if these nodes were not in it any more."""
-        view = SessionView(user=context.user, search_path=context.search_path, settings=context.settings)
+        view = SessionView(
+            user=context.user,
+            search_path=context.search_path,
+            settings=context.settings,
+            sees_blob_parts=compiled.sees_blob_parts,
+        )
         state = self._cluster.state
         if without:
             nodes = {node_id: node for node_id, node in state.nodes.items() if node_id not in without}
@@ -143,7 +153,7 @@ class StatementServices:
         return compile_text(
             text,
             parameter_types=types,
-            session=view,
+            session=msgspec.structs.replace(view, files=self.execution.external.described),
             state=state,
             handler_id=self._cluster.node_id,
             fold=fold,

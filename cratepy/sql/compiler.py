@@ -62,6 +62,7 @@ def compile_text(
     catalog = CatalogView(
         state, session.search_path, session.user, has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres"
     )
+    catalog.sees_blob_parts = session.sees_blob_parts
     compiled: list[CompiledStatement] = []
     for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
@@ -76,7 +77,9 @@ def compile_text(
                 is_cacheable=analysis.is_cacheable,
                 state_version=state.version,
                 reads_catalog=analysis.reads_catalog,
+                calls_user_functions=analysis.calls_user_functions,
                 notices=analysis.notices,
+                sees_blob_parts=session.sees_blob_parts,
             )
         )
     return compiled

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from cratepy.model.external import FileCall, FileTable
 from cratepy.model.names import DEFAULT_SEARCH_PATH
 from cratepy.model.schema import SettingValue
 
@@ -20,6 +21,10 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     user: str = "crate"
     search_path: tuple[str, ...] = DEFAULT_SEARCH_PATH
     settings: Mapping[str, SettingValue] = {}
+    #: Of the sessions that serve ``/_blobs``.
+    sees_blob_parts: bool = False
+    #: The files that were looked at for this statement.
+    files: Mapping[FileCall, FileTable] = {}
 
     @property
     def fails_on_unknown_object_key(self) -> bool:

@@ -67,11 +67,15 @@ def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | Non
     return np.flatnonzero(alive)
 
 
+def taken(array: pa.Array, places: np.ndarray) -> pa.Array:
+    """These rows of a column in flight."""
+    return selected_views(array, places) if array.type == pa.string_view() else array.take(places)
+
+
 def selected_views(array: pa.Array, live: np.ndarray) -> pa.Array:
-    """The rows ``live`` of a ``string_view`` array that is no slice; the texts are shared."""
+    """The rows ``live`` of a ``string_view`` array; the texts are shared."""
     validity, views, *data = array.buffers()
-    assert array.offset == 0
-    chosen = np.frombuffer(views, dtype="V16")[live]
+    chosen = np.frombuffer(views, dtype="V16", count=len(array), offset=16 * array.offset).take(live)
     if array.null_count:
         validity = pc.take(array.is_valid(), pa.array(live)).buffers()[1]
     else:

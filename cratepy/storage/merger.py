@@ -39,6 +39,7 @@ from cratepy.storage.merging import (
 from cratepy.storage.segment import Segment
 from cratepy.storage.stored import SegmentDamaged
 from cratepy.storage.text.fields import text_fields
+from cratepy.storage.vectors import add_vector_indexes, indexed_sources, missing_indexes
 
 #: A merge leaves at most so many times of what it writes.
 _SPARE_TIMES: Final = 4
@@ -84,8 +85,8 @@ class ShardMerger:
     @property
     def _bytes_max(self) -> int:
         """The biggest segment a merge makes unasked."""
-        has_text = bool(text_fields(self._core.layout.definition))
-        return limits.TEXT_MERGE_BYTES_MAX if has_text else limits.MERGE_BYTES_MAX
+        has_indexes = text_fields(self._core.layout.definition) or indexed_sources(self._core.layout)
+        return limits.TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
 
     def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause) -> bool:
         """Do the merge of such a size that the policy wants most; False: none. Raises ShardFailed, DiskFull."""
@@ -98,15 +99,31 @@ class ShardMerger:
             sizes = self._sizes(segments)
             layout = core.layout
             choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
+            # Small merges must not keep each other waiting, so they leave the indexes of vectors to the others.
+            may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
+            unindexed = self._unindexed(segments, sizes)
+            if choice is None and may_take_long:
+                choice = unindexed
             if choice is None:
-                if not core.merging and self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX) is None:
+                if (
+                    not core.merging
+                    and not unindexed
+                    and self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX) is None
+                ):
                     self._settled, self._settled_under = segments, layout
                 return False
             if self._missing_bytes([choice], sizes):
                 return False
             task = self._reserve(segments[slice(*choice)])
-        self._run(task, pause)
+        self._run(task, pause, indexes_vectors=may_take_long)
         return True
+
+    def _unindexed(self, segments: Sequence[LiveSegment], sizes: Sequence[SegmentSize]) -> tuple[int, int] | None:
+        """A segment that has to be written again to get an index of its vectors."""
+        for place, live in enumerate(segments):
+            if not sizes[place].is_busy and missing_indexes(live.segment, self._core.layout):
+                return place, place + 1
+        return None
 
     def _choose(self, sizes: Sequence[SegmentSize], *, bytes_min: int, bytes_max: int) -> tuple[int, int] | None:
         if not self._core.layout.is_compacted:
@@ -174,7 +191,7 @@ class ShardMerger:
         written = sum(size.live_bytes for first, end in ranges for size in sizes[first:end])
         if not written:
             return 0
-        if text_fields(core.layout.definition):
+        if text_fields(core.layout.definition) or indexed_sources(core.layout):
             # An index is built beside the shard's files and copied.
             written *= 2
         free, total = core.files.space(core.directory)
@@ -195,12 +212,12 @@ class ShardMerger:
             del self._core.merging[task.number]
             self._core.merges_ended.notify_all()
 
-    def _run(self, task: _Task, pause: Pause) -> None:
+    def _run(self, task: _Task, pause: Pause, *, indexes_vectors: bool = True) -> None:
         core = self._core
         started = core.clock.monotonic()
         try:
             plan = plan_merge([live for live in core.state.segments if live.segment.number in task.sources])
-            segment = self._write(task, plan, pause) if plan.rows else None
+            segment = self._write(task, plan, pause, indexes_vectors) if plan.rows else None
             self._publish(plan, segment)
         finally:
             self._release(task)
@@ -208,7 +225,7 @@ class ShardMerger:
         core.tally.merge_s += core.clock.monotonic() - started
         core.tally.merged_bytes += 0 if segment is None else segment.size_bytes
 
-    def _write(self, task: _Task, plan: MergePlan, pause: Pause) -> Segment:
+    def _write(self, task: _Task, plan: MergePlan, pause: Pause, indexes_vectors: bool) -> Segment:
         core = self._core
 
         def paced(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
@@ -218,6 +235,7 @@ class ShardMerger:
                 check()
 
         def check() -> None:
+            pause(0)  # It raises when the node stops.
             if core.is_closing or core.failure is not None:
                 raise ShardFailed(core.failure or f"{core} is being closed")
 
@@ -233,6 +251,8 @@ class ShardMerger:
                     paced=paced,
                 )
             core.text.add_index(segment, core.layout, core.state.segments, check=check)
+            if indexes_vectors:
+                add_vector_indexes(core, segment, check)
             return segment
         except BaseException as error:
             self._clean_up(task.number, error)

@@ -8,55 +8,91 @@ a scan matches alike, as in CrateDB).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
 from cratepy.model import compute as pc
-from cratepy.model.arrow import arrow_type, from_arrow
+from cratepy.model.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.storage.blocks import ID, Layout
-from cratepy.storage.columns import ColumnCache, live_rows
+from cratepy.storage.columns import ColumnCache, live_rows, taken
+from cratepy.storage.core import ShardCore
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.operations import ColumnRange
+from cratepy.storage.stored import SegmentDamaged
 from cratepy.storage.stored_subcolumns import subcolumn_in_flight
 
 #: Rows whose documents are in memory as Python objects at a time.
 _DOCUMENTS_AT_ONCE: Final = 4_096
+#: So few values of a block are read one by one, sooner than its column is decoded.
+_CELLS_MAX: Final = 32
+T = TypeVar("T")
 _encode_lines: Final = msgspec.json.Encoder().encode_lines
 
 
-def scan_segments(
-    segments: Sequence[LiveSegment],
-    sources: Sequence[str],
-    layout: Layout,
-    cache: ColumnCache,
-    *,
-    ranges: Sequence[ColumnRange] = (),
-) -> list[pa.RecordBatch]:
-    """At most ``SEGMENT_BLOCK_ROWS`` rows a batch, oldest first, none empty. Without sources: rows and no columns.
+@dataclass(slots=True)
+class LiveBlock:
+    """The live rows of one block as of one refresh. A column is decoded when somebody asks for it; places count live rows."""
 
-    Blocks in which no row can be in all ``ranges`` are left out.
-    """
-    batches = []
+    live: LiveSegment
+    index: int
+    #: Which of the stored rows live; None: all.
+    selection: np.ndarray | None
+    row_count: int
+    #: How many live rows of the shard come before.
+    first: int
+    layout: Layout
+    cache: ColumnCache
+    #: Fails the copy, and gives what is to be raised.
+    damaged: Callable[[SegmentDamaged], Exception]
+
+    def column(self, source: str, places: np.ndarray | None = None) -> pa.Array:
+        """All values in flight, or those at these places."""
+        try:
+            if places is not None and self._is_read_by_cell(source, len(places)):
+                kind = self.layout.type_of(source)
+                read = self.live.segment.blocks[self.index].reader(source, kind)
+                return to_arrow(list(map(read, self.stored_places(places).tolist())), kind)
+            whole = _column(self.live, self.index, self.selection, source, self.layout, self.cache, self.first)
+        except SegmentDamaged as error:
+            raise self.damaged(error) from error
+        return whole if places is None else taken(whole, places)
+
+    def batch(self, sources: Sequence[str], places: np.ndarray | None = None) -> pa.RecordBatch:
+        columns = [self.column(source, places) for source in sources]
+        return _batch(columns, sources, self.row_count if places is None else len(places))
+
+    def stored_places(self, places: np.ndarray) -> np.ndarray:
+        return places if self.selection is None else self.selection[places]
+
+    def derived(self, source: str, name: str, make: Callable[[pa.Array], tuple[T, int]]) -> T:
+        """What ``make`` computes of a column, with its bytes: it is kept in the node's cache as columns are."""
+        generation = 0 if self.selection is None else self.live.generation
+        key = (self.live.segment.key, source, self.index, generation, name)
+        found: T = self.cache.get(key, lambda: make(self.column(source)))
+        return found
+
+    def _is_read_by_cell(self, source: str, count: int) -> bool:
+        return count <= _CELLS_MAX and self.live.segment.blocks[self.index].has(source)
+
+
+def live_blocks(core: ShardCore, ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+    """Oldest first, none empty. Blocks in which no row can be in all ``ranges`` are left out."""
+    blocks = []
     first = 0
-    for live in segments:
-        for index in range(len(live.segment.blocks)):
-            selection = _selection(live, index, cache)
-            starts = live.segment.starts
-            count = starts[index + 1] - starts[index] if selection is None else len(selection)
-            if count == 0:
-                continue
-            if not live.segment.may_match(index, ranges):
-                first += count
-                continue
-            columns = [_column(live, index, selection, source, layout, cache, first) for source in sources]
-            batches.append(_batch(columns, sources, count))
+    for live in core.state.segments:
+        for index, block in enumerate(live.segment.blocks):
+            selection = _selection(live, index, core.cache)
+            count = block.row_count if selection is None else len(selection)
+            if count and live.segment.may_match(index, ranges):
+                blocks.append(LiveBlock(live, index, selection, count, first, core.layout, core.cache, core.damaged))
             first += count
-    return batches
+    return blocks
 
 
 def _batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> pa.RecordBatch:

@@ -5,6 +5,7 @@
     meta            magic (8) | format (u32) | zero (u32) | msgpack: the columns' names and types, the blocks' rows, and for
                     each piece where it is, its checksum, its encoding, smallest and largest value and NULL count
     ids             magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` (u32 each) | row of each hash (u32 each)
+    vectors-<col>   usearch's index of a column of vectors, if the segment has one
     deletes-<gen>   roaring bitmap of dead rows; written by flush, only the newest counts
 
 In: batches, or a manifest entry. Out: blocks, and rows by id. Later parts (text index) are more files of the entry. Which
@@ -50,6 +51,7 @@ COLUMNS: Final = "columns"
 META: Final = "meta"
 IDS: Final = "ids"
 DELETES_PREFIX: Final = "deletes-"
+VECTORS_PREFIX: Final = "vectors-"
 
 COLUMNS_MAGIC: Final = b"CRPYCOLS"
 META_MAGIC: Final = b"CRPYMETA"
@@ -89,6 +91,8 @@ class Segment:
         "number",
         "rows",
         "starts",
+        "vector_files",
+        "vector_indexes",
     )
 
     def __init__(
@@ -109,6 +113,9 @@ class Segment:
         self._spread = 4 * math.isqrt(entry.rows) + 8
         #: The files that stay mapped and the bytes of each: paths are dear to make.
         self._sizes = [(path / file.name, file.size) for file in entry.files if file.name in (COLUMNS, IDS)]
+        #: By source: the mapped files of vector indexes, and those that were opened.
+        self.vector_files: dict[str, tuple[FileEntry, pa.Buffer]] = {}
+        self.vector_indexes: dict[str, object] = {}
         #: Identity for caches: a number may be used again after a crash, an object never.
         self.key = object()
         schema = pa.ipc.read_schema(pa.py_buffer(meta.schema))
@@ -153,6 +160,13 @@ class Segment:
     def schema(self) -> pa.Schema:
         """Names and types at rest of the columns."""
         return self._columns.schema
+
+    def map_vector_files(self, files: FileSystem, path: Path) -> None:
+        """Before anybody reads it: a merge may take the files away at any time after."""
+        for file in self.entry.files:
+            if file.name.startswith(VECTORS_PREFIX):
+                self.vector_files[file.name.removeprefix(VECTORS_PREFIX)] = (file, files.map(path / file.name))
+                self._sizes.append((path / file.name, file.size))
 
     def check_sizes(self, files: FileSystem) -> None:
         """Raise SegmentDamaged if a file is shorter than it was written. One that is gone was merged: its map lasts."""
@@ -372,7 +386,9 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
             raise ShardFailed(f"{target / name} is damaged: it does not begin with {magic!r} and format {FORMAT}")
     try:
         meta = decode_meta(memoryview(encoded)[HEADER.size :])
-        return Segment(entry, meta, columns=columns, ids=ids, path=target, cache=cache)
+        segment = Segment(entry, meta, columns=columns, ids=ids, path=target, cache=cache)
+        segment.map_vector_files(files, target)
+        return segment
     except (pa.ArrowException, msgspec.MsgspecError) as error:
         raise ShardFailed(f"{target} is damaged: {error}") from error
 

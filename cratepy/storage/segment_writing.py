@@ -119,8 +119,8 @@ def write_segment(
     sorted_hashes, order = _sorted_with_rows(hashes)
     entries = (
         column_file.entry(COLUMNS),
-        _write_whole(files, target, META, (HEADER.pack(META_MAGIC, FORMAT, 0), meta)),
-        _write_whole(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
+        write_whole(files, target, META, (HEADER.pack(META_MAGIC, FORMAT, 0), meta)),
+        write_whole(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
     )
     return SegmentEntry(number=number, rows=rows, files=entries, format=FORMAT)
 
@@ -171,7 +171,7 @@ def _placed(file: _ChecksummedFile, piece: Piece, data: bytes) -> Piece:
     return msgspec.structs.replace(piece, offset=offset)
 
 
-def _write_whole(files: FileSystem, directory: Path, name: str, parts: Iterable[bytes]) -> FileEntry:
+def write_whole(files: FileSystem, directory: Path, name: str, parts: Iterable[bytes]) -> FileEntry:
     file = _ChecksummedFile(files.create(directory / name))
     try:
         for part in parts:
@@ -186,7 +186,7 @@ def write_deletes(files: FileSystem, directory: Path, *, number: int, generation
     """Write a generation of a segment's dead rows, durably up to its name."""
     target = directory / segment_name(number)
     name = f"{DELETES_PREFIX}{generation}"
-    entry = _write_whole(files, target, name, (deletes.serialize(),))
+    entry = write_whole(files, target, name, (deletes.serialize(),))
     sync_file(files, target / name)
     return entry
 

@@ -49,7 +49,7 @@ from cratepy.storage.operations import (
 )
 from cratepy.storage.plain_rows import PlainRow
 from cratepy.storage.replication import ShardReplication
-from cratepy.storage.scanning import scan_segments
+from cratepy.storage.scanning import LiveBlock, live_blocks
 from cratepy.storage.scrub import scrub
 from cratepy.storage.segment import verify_segment
 from cratepy.storage.shard_stats import shard_stats
@@ -271,14 +271,14 @@ class Shard:
 
         Blocks that statistics prove to hold no row in all of ``ranges`` are left out; the caller filters the others.
         """
-        core = self._core
-        core.raise_if_unusable()
-        core.check_sizes()
+        return [block.batch(sources) for block in self.blocks(ranges)]
+
+    def blocks(self, ranges: Sequence[ColumnRange] = ()) -> list[LiveBlock]:
+        """What :meth:`scan` reads, for who decides block by block which columns and rows are needed."""
+        self._core.raise_if_unusable()
+        self._core.check_sizes()
         self.wake()
-        try:
-            return scan_segments(core.state.segments, sources, core.layout, core.cache, ranges=ranges)
-        except SegmentDamaged as error:
-            raise core.damaged(error) from error
+        return live_blocks(self._core, ranges)
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
         """Rows that match full-text queries, as of the last refresh: see :class:`SearchRequest`.

@@ -328,6 +328,7 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
         )
 
     parts = NodeParts(
+        external=None,
         node_id=node_id,
         engine=engine,
         streams=transport,

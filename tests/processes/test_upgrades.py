@@ -3,11 +3,13 @@
 ``nodes_1`` is a single node of format 1; ``nodes_2`` are three nodes whose logs and manifests know primary terms and names of
 writes; of ``nodes_3`` the primary of table ``t`` has flushed five rows that were in flight: its replica lacks them, and its manifest has a
 ``local_checkpoint`` lower than ``max_seq_no``. ``nodes_4`` is a single node with a resized and published table, retention, sequences and
-PostgreSQL's types; ``nodes_5`` is one with a disabled subscription, and its repository. All were killed.
+PostgreSQL's types; ``nodes_5`` is one with a disabled subscription, and its repository; ``nodes_6`` has what CREATE TYPE,
+FUNCTION, SERVER and BLOB TABLE make, and an index of vectors. All were killed.
 """
 
 from __future__ import annotations
 
+import hashlib
 import tarfile
 from pathlib import Path
 
@@ -16,6 +18,7 @@ import pytest
 from cratepy.storage.manifest import decode_manifest
 from demo.processes import Cluster, Node
 from tests.processes.test_copies import wait_until_green
+from tests.processes.web import request
 
 FIXTURES = Path(__file__).parent / "fixtures"
 
@@ -113,3 +116,16 @@ def test_a_repository_is_restored_from_and_a_subscription_is_kept(tmp_path: Path
         assert node.sql("SELECT * FROM t ORDER BY id")["rows"] == [[1, 1], [3, 2]]
         assert node.sql("SELECT subname, subenabled FROM pg_subscription")["rows"] == [["s", False]]
         assert node.sql("SELECT id FROM mirrored ORDER BY id")["rows"] == [[1], [2]]
+
+
+def test_types_functions_servers_blobs_and_vector_indexes_are_all_there(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_6.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    with cluster:
+        wait_until_green(node)
+        node.sql("REFRESH TABLE t")
+        assert node.sql("SELECT m::text, p::text, r::text, twice(2) FROM t")["rows"] == [["ok", "(1,x)", "[1,3)", 4]]
+        assert node.sql("SELECT foreign_table_name FROM information_schema.foreign_tables")["rows"] == [["f"]]
+        assert request(node, "GET", f"/_blobs/b/{hashlib.sha1(b'kept').hexdigest()}") == (200, b"kept")
+        assert node.sql("SELECT id FROM v WHERE knn_match(v, [7.1], 1)")["rows"] == [[7]]

@@ -29,7 +29,7 @@ from cratepy.functions.evaluate import has_columns, has_effect, is_volatile
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, operands
 from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Scan
+from cratepy.model.relations import ExternalScan, Scan
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, Scalar
@@ -89,7 +89,7 @@ _Demands = dict[str, _Interval] | None
 _NOT_NULL: Final = _Interval()
 
 
-def column_ranges(scan: Scan, context: StatementContext) -> tuple[ColumnRange, ...]:
+def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple[ColumnRange, ...]:
     """The ranges that every row of the scan must be in if its filter is true. About 20 µs per comparison."""
     if scan.filter is None or not is_open(AccessPath.BLOCK_STATISTICS, context.settings):
         return ()
@@ -133,7 +133,7 @@ class _Operand:
 class _Reader:
     """Takes one filter apart."""
 
-    def __init__(self, scan: Scan, context: StatementContext) -> None:
+    def __init__(self, scan: Scan | ExternalScan, context: StatementContext) -> None:
         self._context = context
         self._sources = {
             column.id: "_id" if column.source == "_uid" else column.source

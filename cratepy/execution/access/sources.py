@@ -15,14 +15,25 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.execution.access.index_scans import scan_reader
+from cratepy.execution.access.nearest import nearest_reader
 from cratepy.execution.access.pruning import column_ranges
 from cratepy.execution.batches import batch_of
+from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_view import LocalView
 from cratepy.functions.partition_filters import depends_on_statement, remaining_partitions
 from cratepy.model.arrow import arrow_type
 from cratepy.model.plan import Phase, StatementContext
-from cratepy.model.relations import ExchangeInput, Relation, Scan, ScanColumn, SystemScan, children, output_columns
+from cratepy.model.relations import (
+    NEAREST,
+    ExchangeInput,
+    Relation,
+    Scan,
+    ScanColumn,
+    SystemScan,
+    children,
+    output_columns,
+)
 from cratepy.model.state import ClusterState
 from cratepy.records import dataclass
 
@@ -42,6 +53,7 @@ class LocalSources:
 
     node_id: str
     shards: Shards
+    engine: Engine
     system_tables: SystemTables
     view: Callable[[], LocalView]
 
@@ -105,7 +117,11 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
 
 
 def _scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> list[pa.RecordBatch]:
-    reader = scan_reader(scan, context, column_ranges(scan, context))
+    ranges = column_ranges(scan, context)
+    if any(match.kind == NEAREST for match in scan.matches):
+        reader = nearest_reader(scan, context, ranges, sources.engine)
+    else:
+        reader = scan_reader(scan, context, ranges)
     batches: list[pa.RecordBatch] = []
     rows = 0
     # With a filter the engine has to see rows before it can tell how many are enough.

@@ -40,11 +40,21 @@ from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.unroutable import node_lost, node_stops, unroutable_error
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.external import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.running import run as run_operators
 from cratepy.model.plan import HashPartition, Phase
-from cratepy.model.relations import ExchangeInput, Join, Relation, Scan, SystemScan, children, output_columns
+from cratepy.model.relations import (
+    ExchangeInput,
+    ExternalScan,
+    Join,
+    Relation,
+    Scan,
+    SystemScan,
+    children,
+    output_columns,
+)
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
@@ -69,6 +79,7 @@ class NodeParts:
     view: Callable[[], LocalView]
     spill_path: Path
     name_of: Callable[[str], str]
+    external: ExternalData
     clock: Clock = field(default_factory=SystemClock)
     exchange_memory_bytes: int = limits.EXCHANGE_MEMORY_BYTES_MAX
     phase_values_here_max: int = limits.PHASE_VALUES_HERE_MAX
@@ -77,6 +88,7 @@ class NodeParts:
         return LocalSources(
             node_id=self.node_id,
             shards=run.shards,
+            engine=self.engine,
             system_tables=self.system_tables,
             view=self.view,
         )
@@ -213,10 +225,19 @@ async def _inputs(
     await collect_all([(receiver, buffers[i]) for i, of_phase in receivers.items() for receiver in of_phase])
     collected = {i: [await buffer.batches()] for i, buffer in buffers.items()}
     remaining = iter(local)
-    return [
-        FragmentInput(leaf.columns, collected[leaf.phase]) if isinstance(leaf, ExchangeInput) else next(remaining)
-        for leaf in wanted
-    ]
+    inputs = []
+    for leaf in wanted:
+        if isinstance(leaf, ExternalScan):
+            buffer = _buffer(parts, operation, stack)
+            await parts.external.read(leaf, run.plan.context, buffer.add)
+            inputs.append(FragmentInput(output_columns(leaf), [await buffer.batches()]))
+        else:
+            inputs.append(
+                FragmentInput(leaf.columns, collected[leaf.phase])
+                if isinstance(leaf, ExchangeInput)
+                else next(remaining)
+            )
+    return inputs
 
 
 def _buffer(parts: NodeParts, operation: Operation, stack: contextlib.ExitStack) -> BatchBuffer:
@@ -237,7 +258,7 @@ def _reads_system_tables(relation: Relation) -> bool:
 
 async def read_local(wanted: Sequence[Leaf], phase: Phase, run: Run, parts: NodeParts) -> list[FragmentInput]:
     """The inputs of the local leaves, read on one worker thread."""
-    local = [leaf for leaf in wanted if not isinstance(leaf, ExchangeInput)]
+    local = [leaf for leaf in wanted if not isinstance(leaf, ExchangeInput | ExternalScan)]
     if not local:
         return []
     sources = parts.sources(run)

@@ -44,7 +44,7 @@ from cratepy.execution.rows.constant_rows import constant_row
 from cratepy.execution.running import Ran
 from cratepy.execution.running import run as run_operators
 from cratepy.model.plan import QueryPlan, StatementContext, direct_leaf
-from cratepy.model.relations import ExchangeInput, KeyRead, RowCount
+from cratepy.model.relations import ExchangeInput, ExternalScan, KeyRead, RowCount
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -189,6 +189,8 @@ class QueryRunner:
         if constant is not None:
             return Ran(rows=[constant])
         wanted = leaves(phase.relation)
+        if any(isinstance(leaf, ExternalScan) for leaf in wanted):
+            return Ran()
         sources = parts.sources(run)
 
         def read() -> list[FragmentInput]:

@@ -23,7 +23,16 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.execution.engine.casting import arrow_cast, arrow_name, native_cast
 from cratepy.execution.engine.guarding import guarded_conditions, guarded_operands
-from cratepy.execution.engine.kernels import Notes, arrow_types, as_udf, encoded, fallback_kernel, row_kernel, weight
+from cratepy.execution.engine.kernels import (
+    Notes,
+    arrow_types,
+    as_udf,
+    encoded,
+    fallback_kernel,
+    row_kernel,
+    user_kernel,
+    weight,
+)
 from cratepy.execution.engine.quantified import (
     ITEMS_INLINE_MAX,
     deciding_value,
@@ -38,6 +47,7 @@ from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, row
 from cratepy.functions.patterns import like_pattern
 from cratepy.functions.registry import declaration_of, table_function_of
 from cratepy.functions.texts_of_times import timestamp_texts
+from cratepy.functions.user_functions import USER_FUNCTION, planned_function
 from cratepy.model.arrow import arrow_type, is_text
 from cratepy.model.expressions import (
     Aggregate,
@@ -459,6 +469,8 @@ def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, argum
     declaration = declaration_of(name)
 
     def make() -> Callable[..., Any]:
+        if name.startswith(USER_FUNCTION):
+            return user_kernel(planned_function(name), text.notes)
         fast = declaration.arrow(types, result) if declaration.arrow is not None else None
         compute = row_function(name, types, result)
         if declaration.takes_context:

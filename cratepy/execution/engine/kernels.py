@@ -17,6 +17,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CrateError, RowOverflow
 from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
+from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.types import DataType, decimal_digits
 
 if TYPE_CHECKING:
@@ -136,6 +137,15 @@ def row_kernel(
         return encoded(weighed(values, result), result)
 
     return kernel
+
+
+def user_kernel(function: UserFunction, notes: Notes) -> Callable[..., Any]:
+    """Its process is killed when the fragment is stopped. Without parameters it is given a column that counts the rows."""
+    from cratepy.functions.sandbox.calls import call_function
+
+    return lambda *arrays: call_function(
+        function, arrays[: len(function.parameters)], len(arrays[0]), lambda: notes.wait(0)
+    )
 
 
 def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any]) -> Callable[..., Any]:

@@ -10,7 +10,11 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, TypeVar
+
+import trio
+
+_Result = TypeVar("_Result")
 
 
 class LoopThread:
@@ -34,6 +38,17 @@ class LoopThread:
             future.cancel()
 
         return cancel
+
+    async def run(self, coroutine: Coroutine[Any, Any, _Result]) -> _Result:
+        """For a trio task: what the coroutine gives or raises. It is cancelled with the task."""
+        token, is_done = trio.lowlevel.current_trio_token(), trio.Event()
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        future.add_done_callback(lambda _: token.run_sync_soon(is_done.set))
+        try:
+            await is_done.wait()
+        finally:
+            future.cancel()
+        return future.result()
 
     def call(self, function: Callable[[], None]) -> None:
         """Call the function in the loop's thread."""

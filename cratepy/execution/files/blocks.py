@@ -43,6 +43,14 @@ class ParsedBlock:
     absent: dict[str, list[int]] = field(default_factory=dict)
     #: By column: why its values may be read as something else than they are.
     doubts: dict[str, str] = field(default_factory=dict)
+    #: By row: the first column whose value could not be read.
+    failed_columns: dict[int, str] = field(default_factory=dict)
+
+    def place_of(self, row: int) -> str:
+        """Of its error, for people."""
+        return f"line {self.line_of(row)}" + (
+            f", column {self.failed_columns[row]}" if row in self.failed_columns else ""
+        )
 
 
 def of_type(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:

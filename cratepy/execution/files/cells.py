@@ -115,6 +115,8 @@ def _read_cells(parsed: ParsedBlock, place: int, data_type: DataType, options: C
     parsed.columns[place] = [read.get(value) if type(value) is str else value for value in values]
     if errors:
         _add_errors(parsed, values, errors)
+        failed = (row for row, value in enumerate(values) if type(value) is str and value in errors)
+        parsed.failed_columns = dict.fromkeys(failed, parsed.targets[place]) | parsed.failed_columns
 
 
 def _add_errors(parsed: ParsedBlock, values: list[Any], errors: dict[str, str]) -> None:
@@ -128,7 +130,7 @@ def _add_errors(parsed: ParsedBlock, values: list[Any], errors: dict[str, str]) 
 
 def _read(texts: Collection[str], data_type: DataType, options: CopyOptions) -> tuple[dict[str, Any], dict[str, str]]:
     """The values by their texts, and messages for the texts that have none."""
-    narrow = {text: text if text.isascii() else text.translate(_NARROW) for text in texts}
+    narrow = {text: narrowed(text) for text in texts}
     spell = _speller(narrow.values(), data_type, options)
     spelled = {text: spell(narrow[text]) for text in texts}
     array = text_column(pa.array(spelled.values(), type=pa.string()), data_type)
@@ -142,6 +144,10 @@ def _read(texts: Collection[str], data_type: DataType, options: CopyOptions) -> 
         except CrateError:
             errors[text] = f"Cannot cast value `{text}` to type `{data_type.name}`{_hint(text, data_type)}"
     return read, errors
+
+
+def narrowed(text: str) -> str:
+    return text if text.isascii() else text.translate(_NARROW)
 
 
 def _vector(value: Any) -> Any:

@@ -3,18 +3,23 @@
 In: a :class:`~cratepy.execution.files.sources.SourceFile`. Out: an iterator of bounded chunks, to be read on a worker
 thread::
 
-    bytes ──gzip, if they begin so──► ──encoding──► ──skip, header (CSV)──► chunks that end where a record ends
+    bytes ──gzip or zstd, if they begin so──► ──encoding──► ──skip, header (CSV)──► chunks that end where a record ends
 
 A file that breaks off gives what is whole, and then raises.
 """
 
 from __future__ import annotations
 
+import contextlib
+import io
+import json
 import re
 import zlib
-from collections.abc import Iterable, Iterator
-from itertools import chain
-from typing import IO, Final
+from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
+from dataclasses import replace
+from itertools import chain, groupby
+from types import SimpleNamespace
+from typing import IO, Any, Final, cast
 
 import pyarrow as pa
 
@@ -23,11 +28,14 @@ from cratepy.errors import BadCopyFileFormat, BadRequest
 from cratepy.execution.files.encodings import ENDS_TOO_EARLY, Encoding, as_utf8, encoding_of, line_ends
 from cratepy.execution.files.header import HEADER_BYTES, Header, read_header
 from cratepy.execution.files.options import CopyOptions
+from cratepy.execution.files.parquet_rows import may_match
 from cratepy.execution.files.records import behind_lines, csv_cut, last_line_end, misquoted_end
 from cratepy.execution.files.sources import SourceFile
 from cratepy.records import dataclass
+from cratepy.storage.operations import ColumnRange
 
 _GZIP: Final = b"\x1f\x8b"
+_ZSTD: Final = b"\x28\xb5\x2f\xfd"
 _GZIP_WINDOW: Final = zlib.MAX_WBITS | 16
 #: Inflated at once; they become a thousand times as much at most.
 _PACKED_BYTES: Final = 64 * 1024
@@ -36,14 +44,15 @@ _OTHERS: Final = (
     (b"PK\x03\x04", "a ZIP archive or an Excel workbook; unpack it, or save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old Excel workbook; save the sheet as CSV"),
     (b"PAR1", "a Parquet file; say format = 'parquet'"),
-    (b"BZh", "compressed with bzip2; only gzip is unpacked"),
-    (b"\xfd7zXZ", "compressed with xz; only gzip is unpacked"),
-    (b"\x28\xb5\x2f\xfd", "compressed with Zstandard; only gzip is unpacked"),
+    (b"BZh", "compressed with bzip2; only gzip and Zstandard are unpacked"),
+    (b"\xfd7zXZ", "compressed with xz; only gzip and Zstandard are unpacked"),
 )
 
 
-#: An object that goes on in the next line.
-_NO_JSON_LINES: Final = re.compile(rb"\s*(?:\[\s*)?\{[ \t]*[\r\n]")
+#: What is not between the items of a list.
+_VALUE: Final = re.compile(r"[^\s,\[\]]")
+#: An object that goes on in the next line, or a list in one long line.
+_NO_JSON_LINES: Final = re.compile(rb"\s*(?:\[\s*)?\{[ \t]*[\r\n]|\[ *\{[^\r\n]{65536}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,14 +70,39 @@ class Chunk:
     is_regular: bool = True
 
 
-def read_chunks(file: SourceFile, options: CopyOptions) -> Iterator[Chunk]:
-    """The chunks of a file, each read when asked for. Raises BadCopyFileFormat if the file turns out to be unreadable."""
-    try:
+def read_chunks(
+    file: SourceFile, options: CopyOptions, wanted: Collection[str] | None = None, ranges: Sequence[ColumnRange] = ()
+) -> Generator[Chunk, None, None]:
+    """The chunks of a file, each read when asked for. Raises BadCopyFileFormat if the file turns out to be unreadable.
+
+    Of a Parquet file only the ``wanted`` columns are read, and only the row groups that may have rows in the ``ranges``.
+    """
+    with opened(file) as raw:
         if file.format == "parquet":
-            yield from _parquet_chunks(file, options)
+            yield from _parquet_chunks(file, options, raw, wanted, ranges)
         else:
-            with open(file.path, "rb") as raw:
-                yield from _text_chunks(file, options, raw)
+            yield from _text_chunks(file, options, raw)
+
+
+def beginning(file: SourceFile, options: CopyOptions) -> bytes:
+    """The first lines of a text file in UTF-8; of a Parquet file its mark."""
+    with opened(file) as raw:
+        if _first_bytes(raw).startswith(b"PAR1"):
+            return b"PAR1"
+        first = next(filter(None, _unpacked(raw, options)), b"")[:HEADER_BYTES]
+        return next(filter(None, as_utf8(iter((first,)), encoding_of(first, options.encoding))), b"")
+
+
+def _first_bytes(raw: IO[bytes]) -> bytes:
+    return cast(io.BufferedReader, raw).peek(8)
+
+
+@contextlib.contextmanager
+def opened(file: SourceFile) -> Iterator[IO[bytes]]:
+    """The open file; what goes wrong while it is read is raised as a CrateError."""
+    try:
+        with file.open() as raw:
+            yield raw
     except (OSError, pa.ArrowException) as error:
         # Arrow's own errors of reading have no number of the system.
         if isinstance(error, OSError) and error.errno is not None:
@@ -76,19 +110,38 @@ def read_chunks(file: SourceFile, options: CopyOptions) -> Iterator[Chunk]:
         raise BadCopyFileFormat(str(error)) from error
 
 
-def _parquet_chunks(file: SourceFile, options: CopyOptions) -> Iterator[Chunk]:
+def parquet_file(file: SourceFile, raw: IO[bytes]) -> Any:
+    """Arrow's reader of the file."""
     # Ten megabytes of code that only nodes need that read such files.
     from pyarrow import parquet as pq
 
-    with open(file.path, "rb") as raw:
-        if raw.read(4) == b"PAR1" and (raw.seek(-4, 2) < 8 or raw.read(4) != b"PAR1"):
-            raise BadCopyFileFormat(f"{ENDS_TOO_EARLY}: a Parquet file has the place of its rows at its end")
+    if raw.read(4) == b"PAR1" and (raw.seek(-4, 2) < 8 or raw.read(4) != b"PAR1"):
+        raise BadCopyFileFormat(f"{ENDS_TOO_EARLY}: a Parquet file has the place of its rows at its end")
     # Days of Spark and Hive go beyond the years that nanoseconds reach.
-    with pq.ParquetFile(file.path, coerce_int96_timestamp_unit="ms", arrow_extensions_enabled=True) as parquet:
-        done, total = 0, max(1, parquet.metadata.num_rows)
-        for batch in parquet.iter_batches(batch_size=options.bulk_rows):
-            first, done = done, done + batch.num_rows
-            yield Chunk(batch, first + 1, file.size_bytes * done // total)
+    return pq.ParquetFile(
+        file.path or raw, coerce_int96_timestamp_unit="ms", arrow_extensions_enabled=True, pre_buffer=False
+    )
+
+
+def _parquet_chunks(
+    file: SourceFile,
+    options: CopyOptions,
+    raw: IO[bytes],
+    wanted: Collection[str] | None,
+    ranges: Sequence[ColumnRange],
+) -> Iterator[Chunk]:
+    with parquet_file(file, raw) as parquet:
+        done, total, schema = 0, max(1, parquet.metadata.num_rows), parquet.schema_arrow
+        columns = None if wanted is None else [name for name in schema.names if name in wanted]
+        groups = map(parquet.metadata.row_group, range(parquet.num_row_groups))
+        for is_read, run in groupby(enumerate(groups), lambda pair: may_match(pair[1], schema, ranges)):
+            rows = {number: group.num_rows for number, group in run}
+            if not is_read:
+                done += sum(rows.values())
+                continue
+            for batch in parquet.iter_batches(options.bulk_rows, list(rows), columns):
+                first, done = done, done + batch.num_rows
+                yield Chunk(batch, first + 1, file.size_bytes * done // total)
 
 
 # --- text ------------------------------------------------------------------------------------------------------------
@@ -118,6 +171,8 @@ def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
         text.rest += b"\n"
     text.is_all = True
     yield from cut()
+    if text.header is not None and text.header.names and not text.has_given:
+        yield Chunk(b"", text.line, raw.tell(), encoding, text.header)  # A file without rows has columns, too.
 
 
 @dataclass(slots=True, kw_only=True)
@@ -137,18 +192,44 @@ class _Text:
     #: The line with which ``rest`` begins, from 1.
     line: int = 1
     header: Header | None = None
+    #: JSON whose lines are not its objects.
+    is_one_document: bool = False
+    has_given: bool = False
 
     def line_chunks(self) -> Iterator[Chunk]:
         """Chunks that end at a line end."""
-        if self.line == 1 and _NO_JSON_LINES.match(self.rest):
-            raise BadCopyFileFormat(
-                "an object goes over several lines; each has to be a line of its own, as jq -c '.[]' writes them"
-            )
+        self.is_one_document = self.is_one_document or (self.line == 1 and bool(_NO_JSON_LINES.match(self.rest)))
+        if self.is_one_document:
+            yield from self._document_chunks()
+            return
         end = last_line_end(self.rest)
         if end:
             yield self._take(end)
         elif len(self.rest) > limits.COPY_LINE_BYTES_MAX:
             raise BadCopyFileFormat(f"a line is longer than {limits.COPY_LINE_BYTES_MAX} bytes")
+
+    def _document_chunks(self) -> Iterator[Chunk]:
+        """Objects that go over several lines, each put into the line in which it begins."""
+        text, place, decoder = self.rest.decode("latin-1"), 0, json.JSONDecoder()
+        lines: dict[int, list[str]] = {}
+        line, failure = 0, None
+        while found := _VALUE.search(text, place):
+            try:
+                end = decoder.raw_decode(text, found.start())[1]
+            except (ValueError, RecursionError) as error:
+                failure = f"{getattr(error, 'msg', error)}, in line {self.line + line_ends(text[: getattr(error, 'pos', place)])}"
+                break
+            value = text[found.start() : end]
+            line += line_ends(text[place : found.start()])
+            lines.setdefault(line, []).append(value.replace("\r", "").replace("\n", ""))
+            line, place = line + line_ends(value), end
+        if lines:
+            data = "".join(f"[{','.join(lines[n])}]\n" if n in lines else "\n" for n in range(line + 1))
+            yield replace(self._take(place), data=data.encode("latin-1"))
+        if failure and self.is_all:
+            raise BadCopyFileFormat(f"JSON parser error: {failure}")
+        if len(self.rest) > limits.COPY_LINE_BYTES_MAX:
+            raise BadCopyFileFormat(f"no object ends within {limits.COPY_LINE_BYTES_MAX} bytes ({failure})")
 
     def csv_chunks(self) -> Iterator[Chunk]:
         """Chunks that end where a record ends; the first lines are the header."""
@@ -203,23 +284,37 @@ class _Text:
         data, self.rest = self.rest[:end], self.rest[end:]
         chunk = Chunk(data, self.line, self.raw.tell(), self.encoding, self.header, is_regular)
         self.line += line_ends(data)
+        self.has_given = True
         return chunk
 
 
 def _unpacked(raw: IO[bytes], options: CopyOptions) -> Iterator[bytes]:
     """The bytes of the file, as they are or out of gzip, whatever its name says."""
-    start = raw.read(8)
-    raw.seek(0)
+    start = _first_bytes(raw)
     if start.startswith(_GZIP):
         yield from _inflated(raw)
         return
     if options.is_gzip:
         raise BadCopyFileFormat("the file is not compressed with gzip")
+    if start.startswith(_ZSTD):
+        yield from _out_of_zstd(raw)
+        return
     for mark, what in _OTHERS:
         if start.startswith(mark):
             raise BadCopyFileFormat(f"the file is {what}")
     while piece := raw.read(limits.COPY_CHUNK_BYTES):
         yield piece
+
+
+def _out_of_zstd(raw: IO[bytes]) -> Iterator[bytes]:
+    # Arrow closes what it reads from, but the file is still asked how far it is read.
+    borrowed = SimpleNamespace(read=raw.read, closed=False, close=lambda: None)
+    try:
+        with pa.CompressedInputStream(pa.PythonFile(borrowed, mode="r"), "zstd") as stream:
+            while piece := stream.read(limits.COPY_CHUNK_BYTES):
+                yield piece
+    except OSError as error:
+        raise BadCopyFileFormat(f"the file is damaged or cut off ({error})") from error
 
 
 def _inflated(raw: IO[bytes]) -> Iterator[bytes]:

@@ -5,11 +5,12 @@
 
 Rows that fail do not fail the statement: they are counted by message, with line numbers, and without RETURN SUMMARY a warning
 tells how many there are and why the first one failed. But a file that cannot be read, or not to its end, and a statement that
-could not write one row are errors (CrateDB answers with a number of rows), unless RETURN SUMMARY tells them. Files are read on the node the client talks to.
+could not write one row are errors (CrateDB answers with a number of rows), unless RETURN SUMMARY tells them. Which nodes read is up to ``readers``.
 """
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
@@ -30,6 +31,7 @@ from cratepy.execution.files.options import CopyOptions, copy_options
 from cratepy.execution.files.parquet_rows import column_type, parse_parquet
 from cratepy.execution.files.progress import CopyProgress, FileSummary
 from cratepy.execution.files.sources import SourceFile, find_files
+from cratepy.execution.outside import Outside
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
 from cratepy.execution.writes.growth import definition_of, grow
@@ -54,7 +56,8 @@ SUMMARY_COLUMNS: Final = (
 class Copier:
     """Executes CopyFromPlans."""
 
-    def __init__(self, *, cluster: ClusterService, blocks: BlockWriter) -> None:
+    def __init__(self, *, cluster: ClusterService, blocks: BlockWriter, outside: Outside) -> None:
+        self._outside = outside
         self._cluster = cluster
         self._blocks = blocks
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
@@ -67,7 +70,11 @@ class Copier:
         """Execute the plan; see the module for errors."""
         options = copy_options(plan.options, plan.format)
         uris = _uris(values_of((plan.uris,), context)[0])
-        files = await trio.to_thread.run_sync(find_files, uris, options, limiter=self._threads)
+        files = await trio.to_thread.run_sync(
+            find_files, uris, options, self._outside, limiter=self._threads, abandon_on_cancel=True
+        )
+        number, readers = plan.share or (0, 1)
+        files = [file for file in files if zlib.crc32(file.uri.encode(errors="replace")) % readers == number]
         if not plan.returns_summary:
             for file in files:
                 if file.error is not None:
@@ -152,7 +159,9 @@ class _CopyRun:
             while not failures:
                 await gate.acquire()
                 try:
-                    chunk = await trio.to_thread.run_sync(next, chunks, None, limiter=self._threads)
+                    chunk = await trio.to_thread.run_sync(
+                        next, chunks, None, limiter=self._threads, abandon_on_cancel=True
+                    )
                     if chunk is not None and isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
                         await self._add_columns(chunk.data.schema)
                 except CrateError as error:
@@ -263,7 +272,7 @@ class _CopyRun:
         if outcome.errors and self._options.fail_fast:
             row = min(outcome.errors)
             error = outcome.errors[row]
-            raise JobKilled(f"{error.message} [URI: {summary.uri}, line {parsed.line_of(row)}]")
+            raise JobKilled(f"{error.message} [URI: {summary.uri}, {parsed.place_of(row)}]")
 
 
 def _in_parts(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:

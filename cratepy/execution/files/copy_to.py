@@ -1,4 +1,4 @@
-"""Executes COPY TO: writes the rows of a query to files, one of each shard, as JSON lines.
+"""Executes COPY TO: writes the rows of a query to files, one of each shard, as JSON lines; or to one Parquet file.
 
 The query gives the values and, last, the text that routes the row::
 
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import gzip
 import os
+import tempfile
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
@@ -25,16 +26,18 @@ from cratepy import limits
 from cratepy.cluster.persistence import sync_directory
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
+from cratepy.execution.outside import Outside
 from cratepy.execution.results import Result
 from cratepy.execution.writes.growth import definition_of
 from cratepy.execution.writes.inserts import RunQuery
 from cratepy.execution.writes.values import values_of
-from cratepy.model.arrow import from_arrow
+from cratepy.model.arrow import from_arrow, is_text, stored_type
 from cratepy.model.partitions import PartitionValues, partition_ident
 from cratepy.model.plan import CopyToPlan, StatementContext
 from cratepy.model.routing import key_text, shard_of, shards_of
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
+from cratepy.model.types import TIMESTAMPTZ, innermost
 from cratepy.protocols.http.replies import JsonLines
 
 _GZIP_LEVEL: Final = 6
@@ -44,19 +47,32 @@ _NO_SPACE: Final = frozenset({28, 122})  # ENOSPC, EDQUOT
 class Exporter:
     """Executes CopyToPlans."""
 
-    def __init__(self, *, cluster: ClusterService, run_query: RunQuery) -> None:
+    def __init__(self, *, cluster: ClusterService, run_query: RunQuery, outside: Outside) -> None:
+        self._outside = outside
         self._cluster = cluster
         self._run_query = run_query
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
 
     async def copy_to(self, plan: CopyToPlan, context: StatementContext) -> Result:
         """Execute the plan. Raises OutputFailed, DiskFull, BadRequest, UnsupportedFeature."""
-        definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         (directory,) = values_of((plan.directory,), context)
         if not isinstance(directory, str):
             raise BadRequest("The directory of COPY TO must not be NULL")
-        shards = _Shards(self._cluster.state, definition, plan)
-        files = _Files(plan, shards, local_path(directory), job_id=context.job_id)
+        from cratepy.execution.files.remote import BUCKET_SCHEMES, Bucket  # with HTTP's client, which few nodes need
+
+        if directory.partition("://")[0] not in BUCKET_SCHEMES:
+            return await self._write(plan, local_path(directory), context)
+        bucket = await trio.to_thread.run_sync(Bucket, directory, plan.bucket, self._outside, limiter=self._threads)
+        with tempfile.TemporaryDirectory(dir=self._outside.scratch_path) as scratch:
+            result = await self._write(plan, scratch, context)
+            for path in await trio.Path(scratch).iterdir():
+                await trio.to_thread.run_sync(bucket.put, Path(path), limiter=self._threads, abandon_on_cancel=True)
+                await path.unlink()
+        return result
+
+    async def _write(self, plan: CopyToPlan, directory: str, context: StatementContext) -> Result:
+        shards = _Shards(self._cluster.state, definition_of(self._cluster, plan.table_uuid, plan.table), plan)
+        files = (_ParquetFile if plan.is_parquet else _Files)(plan, shards, directory, job_id=context.job_id)
         rows = 0
         try:
             await trio.to_thread.run_sync(files.create, limiter=self._threads)
@@ -126,9 +142,13 @@ class _Files:
         self._directory = Path(directory)
         written = plan.query.columns[: -1 - plan.partition_columns]
         self._lines = JsonLines(written, plan.names, with_nulls=not plan.is_whole)
-        self._is_gzip = plan.is_gzip
-        ending = ".json.gz" if plan.is_gzip else ".json"
+        self._columns = written
+        self._compression = plan.compression
+        ending = {None: ".json", "gzip": ".json.gz", "zstd": ".json.zst"}[plan.compression]
         names = [f"{plan.table.name}_{name}{ending}" for name in shards.names]
+        if plan.is_parquet:
+            partitions = {name.partition("_")[2] for name in shards.names} - {""}
+            names = ["_".join((plan.table.name, *(partitions if len(partitions) == 1 else ()))) + ".parquet"]
         #: What the files are called at the end, by shard, and until then.
         self._paths = [os.path.join(directory, name) for name in names]
         self._parts = [os.path.join(directory, f".{name}.{job_id}.part") for name in names]
@@ -157,7 +177,9 @@ class _Files:
                 raise _failure("write", self._paths[shard], error) from error
 
     def _packed(self, data: bytes) -> bytes:
-        return gzip.compress(data, compresslevel=_GZIP_LEVEL, mtime=0) if self._is_gzip else data
+        if self._compression == "zstd":
+            return pa.compress(data, "zstd", asbytes=True)
+        return gzip.compress(data, compresslevel=_GZIP_LEVEL, mtime=0) if self._compression else data
 
     def publish(self) -> None:
         """Give the files their names, once they are on disk, and bring the names there, too."""
@@ -183,6 +205,48 @@ class _Files:
                 os.unlink(part)
             except FileNotFoundError:
                 continue
+
+
+class _ParquetFile(_Files):
+    """All rows in one file. Objects are JSON texts there."""
+
+    def create(self) -> None:
+        from pyarrow import parquet as pq  # ten megabytes of code
+
+        super().create()
+        for column in self._columns:
+            inner = innermost(column.type)
+            if inner.kind == "interval" or (inner.kind == "numeric" and is_text(inner)):
+                raise UnsupportedFeature(
+                    f"Column {column.name} has to be cast: Parquet has no {inner.name} of any size"
+                )
+        self._schema = pa.schema(
+            [
+                (c.name, pa.timestamp("ms", "UTC") if c.type == TIMESTAMPTZ else stored_type(c.type))
+                for c in self._columns
+            ]
+        )
+        self._waiting: list[pa.RecordBatch] = []
+        self._writer = pq.ParquetWriter(self._parts[0], self._schema, compression=self._compression or "zstd")
+
+    def append(self, batch: pa.RecordBatch) -> None:
+        arrays = [batch.column(place).cast(field.type) for place, field in enumerate(self._schema)]
+        self._waiting.append(pa.record_batch(arrays, schema=self._schema))
+        if sum(waiting.nbytes for waiting in self._waiting) >= limits.PARQUET_ROW_GROUP_BYTES:
+            self._write_group(is_last=False)
+
+    def publish(self) -> None:
+        self._write_group(is_last=True)
+        super().publish()
+
+    def _write_group(self, *, is_last: bool) -> None:
+        try:
+            self._writer.write_table(pa.Table.from_batches(self._waiting, self._schema))
+            self._waiting.clear()
+            if is_last:
+                self._writer.close()
+        except OSError as error:
+            raise _failure("write", self._paths[0], error) from error
 
 
 def _failure(verb: str, path: str, error: OSError) -> OutputFailed | DiskFull:

@@ -75,7 +75,7 @@ def parse_csv(
                 # Odd values in one chunk are no reason to look at each of all others.
                 memory.mode = memory.mode if mode == "texts" else mode
                 break
-    if table is None or _has_odd_rows(table, columns):
+    if table is None or _has_odd_rows(table, columns, chunk):
         return _by_record(chunk, columns, chunk.header, new, layout, options)
     targets = tuple(names[place] for place in columns.targets)
     parsed = [of_type(table.column(str(place)), _type_of(names[place], layout)) for place in columns.targets]
@@ -117,8 +117,8 @@ def _by_arrow(
             convert_options=pacsv.ConvertOptions(
                 column_types=types,
                 include_columns=list(types),
-                null_values=list(options.null_strings),
-                strings_can_be_null=bool(options.null_strings),
+                null_values=[*options.null_strings, *options.missing_words],
+                strings_can_be_null=bool(options.null_strings) and not options.missing_words,
                 quoted_strings_can_be_null=bool(options.null_strings),
                 true_values=_TRUE,
                 false_values=_FALSE,
@@ -128,7 +128,7 @@ def _by_arrow(
         return None
 
 
-def _has_odd_rows(table: pa.Table, columns: _Columns) -> bool:
+def _has_odd_rows(table: pa.Table, columns: _Columns, chunk: Chunk) -> bool:
     """Whether a row has a value where the header has no name, or may have no value at all."""
     if any(
         pc.any(pc.fill_null(pc.not_equal(table.column(str(place)), ""), False)).as_py() for place in columns.unnamed
@@ -143,7 +143,10 @@ def _has_odd_rows(table: pa.Table, columns: _Columns) -> bool:
         blank = is_empty if blank is None else pc.and_(blank, is_empty)
         if not pc.any(blank).as_py():
             return False
-    return blank is not None
+    # Columns that are not read may have values.
+    assert chunk.header is not None
+    line = rf"(^|[\r\n])[ \t\x{ord(chunk.header.delimiter):02x}]+[\r\n]"
+    return blank is not None and pc.match_substring_regex(pa.scalar(chunk.data), line).as_py()
 
 
 def _by_record(

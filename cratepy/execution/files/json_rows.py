@@ -70,15 +70,21 @@ def _arrow_json(data: bytes, schema: pa.Schema) -> pa.Table | None:
         return None
 
 
+def json_lines(data: bytes) -> bytes:
+    """With a line feed at the end of each line."""
+    if b"\r" in data and data.count(b"\r") != count_pairs(data, b"\r\n"):
+        # No string of JSON holds a line end.
+        data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+    return data
+
+
 def parse_json(
     chunk: Chunk, wanted: Sequence[str], layout: TableLayout, memory: JsonMemory, *, unknown: UnknownNames
 ) -> ParsedBlock:
     """A chunk of lines with one object each."""
     data, first_line = chunk.data, chunk.first_line
     assert isinstance(data, bytes)
-    if b"\r" in data and data.count(b"\r") != count_pairs(data, b"\r\n"):
-        # No string of JSON holds a line end.
-        data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+    data = json_lines(data)
     if not is_utf8(data):
         return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     lines = line_ends(data) + (not data.endswith(b"\n"))
@@ -131,7 +137,7 @@ def _parse_any_json(
     errors: dict[int, CrateError] = {}
     rows: list[dict[str, Any]] = []
     lines: list[int] = []
-    for line, record in _json_by_line(data, chunk):
+    for line, record in json_by_line(data, chunk):
         if isinstance(record, CrateError):
             errors[len(rows)] = record
         lines.append(line)
@@ -161,7 +167,7 @@ def _parse_any_json(
     return ParsedBlock(len(rows), wanted, columns, lines.__getitem__, errors, absent)
 
 
-def _json_by_line(data: bytes, chunk: Chunk) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
+def json_by_line(data: bytes, chunk: Chunk) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
     """Each object with its line, or why the line has none. Blank lines have none either, and that is no error."""
     no_text: CrateError | None = None
     start = 0

@@ -8,11 +8,13 @@ Source: CrateDB docs, "COPY FROM"; ``date_order`` has the words of PostgreSQL's 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import field
 from typing import Final
 
 from cratepy import limits
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import SQLParseError
 from cratepy.execution.files.encodings import codec_name
+from cratepy.model.external import BUCKET_OPTIONS
 from cratepy.model.schema import SettingValue
 from cratepy.records import dataclass
 
@@ -20,6 +22,7 @@ _OPTIONS: Final = frozenset(
     {
         "bulk_size", "fail_fast", "wait_for_completion", "shared", "num_readers", "compression", "overwrite_duplicates",
         "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order", "null_string",
+        "validation", *BUCKET_OPTIONS,
     }
 )  # fmt: skip
 _FORMATS: Final = ("json", "csv", "parquet")
@@ -43,6 +46,12 @@ class CopyOptions:
     date_order: str | None = None
     #: What stands for NULL in CSV files.
     null_strings: tuple[str, ...] = ()
+    #: What stands for it, too, in columns that are no texts.
+    missing_words: tuple[str, ...] = ()
+    bucket: Mapping[str, str] = field(default_factory=dict)
+    #: Whether all nodes see the same files.
+    is_shared: bool | None = None
+    readers_max: int | None = None
     overwrite_duplicates: bool = False
     fail_fast: bool = False
     bulk_rows: int = limits.COPY_BULK_ROWS
@@ -51,14 +60,11 @@ class CopyOptions:
 def copy_options(options: Mapping[str, SettingValue], format: str | None) -> CopyOptions:
     """The options of a statement. Raises SQLParseError for unknown names and bad values."""
     for name in options:
-        if name in ("node_filters", "protocol", "key", "sas_token"):
-            raise UnsupportedFeature(f"Setting '{name}' of COPY FROM is not supported by this server")
         if name not in _OPTIONS:
             raise SQLParseError(f"Setting '{name}' is not supported")
-    if not _boolean(options, "wait_for_completion", default=True):
-        raise UnsupportedFeature("COPY FROM with wait_for_completion = false is not supported by this server")
+    _boolean(options, "validation", default=True)  # Rows are always validated.
     compression = options.get("compression")
-    if compression not in (None, "gzip"):
+    if compression not in (None, "gzip", "zstd"):
         raise SQLParseError(f"Invalid value for argument 'compression': {compression}")
     named = options.get("format", format)
     if named is not None and str(named).lower() not in _FORMATS:
@@ -74,6 +80,9 @@ def copy_options(options: Mapping[str, SettingValue], format: str | None) -> Cop
         decimal_separator=_one_of(options, "decimal_separator", ".", ","),
         date_order=_one_of(options, "date_order", "ymd", "dmy", "mdy"),
         null_strings=_null_strings(options),
+        bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
+        is_shared=_boolean(options, "shared", default=False) if "shared" in options else None,
+        readers_max=_number(options, "num_readers", 0) or None,
         overwrite_duplicates=_boolean(options, "overwrite_duplicates", default=False),
         fail_fast=_boolean(options, "fail_fast", default=False),
         bulk_rows=max(1, _number(options, "bulk_size", limits.COPY_BULK_ROWS)),

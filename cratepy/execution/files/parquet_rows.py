@@ -17,7 +17,7 @@ from cratepy.errors import ConversionError, CrateError, InvalidColumnName
 from cratepy.execution.files.blocks import ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.values import at_rest
-from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, TEXT_KINDS
+from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, MS_PER_DAY, TEXT_KINDS
 from cratepy.model.names import check_key_name
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.types import (
@@ -42,6 +42,7 @@ from cratepy.model.types import (
     numeric,
     object_of,
 )
+from cratepy.storage.operations import ColumnRange
 
 _TYPES: Final[dict[pa.DataType, DataType]] = {
     pa.null(): UNDEFINED, pa.bool_(): BOOLEAN, pa.int8(): BYTE, pa.int16(): SMALLINT, pa.int32(): INTEGER,
@@ -67,9 +68,37 @@ def column_type(arrow_type: pa.DataType) -> DataType:
     if pa.types.is_map(arrow_type):
         return OBJECT
     if pa.types.is_struct(arrow_type):
-        parts = [Field(part.name, column_type(part.type)) for part in arrow_type if _is_key(part.name)]
+        parts = [Field(part.name, column_type(part.type)) for part in arrow_type if is_key(part.name)]
         return object_of(tuple(part for part in parts if not is_open(part.type)))
     return TEXT
+
+
+def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> bool:
+    """Whether a row group may have rows in the ranges, by its statistics. Those of floats say nothing of NaN, which is the greatest."""
+    chunks = {chunk.path_in_schema: chunk for chunk in map(group.column, range(group.num_columns if ranges else 0))}
+    for wanted in ranges:
+        known = chunks[wanted.source].statistics if wanted.source in chunks and wanted.source in schema.names else None
+        if known is None or not known.has_min_max:
+            continue
+        of = schema.field(wanted.source).type
+        if pa.types.is_timestamp(of) and known.physical_type == "INT64":
+            least, most = (
+                pa.array([known.min_raw, known.max_raw], of)
+                .cast(pa.timestamp("ms"), safe=False)
+                .cast(pa.int64())
+                .to_pylist()
+            )
+        elif pa.types.is_date32(of):
+            least, most = known.min_raw * MS_PER_DAY, known.max_raw * MS_PER_DAY
+        elif pa.types.is_signed_integer(of) or pa.types.is_string(_plain_type(of)):
+            least, most = known.min_raw, known.max_raw
+        else:
+            continue
+        bounds: tuple[Any, Any] = wanted.minimum, wanted.maximum
+        low, high = (bound.encode() if isinstance(bound, str) else bound for bound in bounds)
+        if (type(low) is type(most) and most < low) or (type(high) is type(least) and least > high):
+            return False
+    return True
 
 
 def parse_parquet(
@@ -110,7 +139,7 @@ def _of_parquet(
     values: list[Any] = []
     for row, value in enumerate(array.to_pylist()):
         try:
-            values.append(_raw(value))
+            values.append(raw_value(value))
         except UnicodeDecodeError:
             errors.setdefault(row, ConversionError("Cannot cast a binary value to type `text`: it is not UTF-8"))
             values.append(None)
@@ -140,25 +169,25 @@ def _plain_type(arrow_type: pa.DataType) -> pa.DataType:
     return arrow_type
 
 
-def _raw(value: Any) -> Any:
-    """A value of Arrow as JSON would have it, which is how raw values are told."""
+def raw_value(value: Any) -> Any:
+    """A value of Arrow or of a driver as JSON would have it, which is how raw values are told."""
     match value:
         case None | bool() | int() | float() | str():
             return value
         case bytes():
             return value.decode()
         case datetime.datetime():
-            return (value - _EPOCH) // _MILLISECOND
+            return (value - _EPOCH.replace(tzinfo=value.tzinfo and datetime.UTC)) // _MILLISECOND
         case datetime.date():
             return (datetime.datetime(value.year, value.month, value.day) - _EPOCH) // _MILLISECOND
         case Decimal():
             return format(value, "f")
         case list() if value and isinstance(value[0], tuple):
-            return {str(_raw(key)): _raw(item) for key, item in value}
+            return {str(raw_value(key)): raw_value(item) for key, item in value}
         case list():
-            return [_raw(item) for item in value]
+            return [raw_value(item) for item in value]
         case dict():
-            return {key: _raw(item) for key, item in value.items()}
+            return {key: raw_value(item) for key, item in value.items()}
         case _:
             return str(value)
 
@@ -176,7 +205,7 @@ def _is_list(arrow_type: pa.DataType) -> bool:
     return pa.types.is_list(arrow_type) or pa.types.is_large_list(arrow_type) or pa.types.is_fixed_size_list(arrow_type)
 
 
-def _is_key(name: str) -> bool:
+def is_key(name: str) -> bool:
     try:
         check_key_name(name)
     except InvalidColumnName:

@@ -1,35 +1,50 @@
-"""Which files a COPY FROM reads, and in which format.
+"""Which files a statement reads, and in which format.
 
 In: the URIs and options of a statement. Out: a :class:`SourceFile` per file. Source of the messages: CrateDB docs, "COPY FROM";
 ``FileReadingIterator``, ``LocalFsFileInput``.
 
-Files are read on the handler: the node the client talks to (CrateDB reads local files on every node, and counts rows of shared
-storage several times for it). Does not do yet: s3, az, http and ftp.
+Everything here reads directories or asks servers: it is for threads.
 """
 
 from __future__ import annotations
 
+import contextlib
 import glob
+import io
 import os
+import re
 import stat
-from typing import Final
-from urllib.parse import unquote, urlsplit
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import IO, Final
+from urllib.parse import unquote
+
+import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
 from cratepy.execution.files.options import CopyOptions
+from cratepy.execution.files.remote import BUCKET_SCHEMES, Bucket, WebFile
+from cratepy.execution.outside import Outside
+from cratepy.model.masking import masked
 from cratepy.records import dataclass
 
 _WILDCARDS: Final = frozenset("*?[")
-#: Endings of names, without the one of gzip; any other is JSON, as in CrateDB.
+#: Endings of names, without that of a compression; any other is JSON, as in CrateDB.
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".parquet": "parquet", ".parq": "parquet"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceFile:
-    """A file to read, or why it cannot be (then ``path`` is empty)."""
+    """A file to read, or why it cannot be (``error``)."""
 
     uri: str
+    open: Callable[[], IO[bytes]] = io.BytesIO
+    #: Of a file of this machine.
     path: str = ""
     format: str = "json"
     #: Between the cells of a CSV file; None if the file shows it.
@@ -38,49 +53,82 @@ class SourceFile:
     error: CrateError | None = None
 
 
-def find_files(uris: list[str], options: CopyOptions) -> list[SourceFile]:
-    """The files that the URIs name, in the order of the URIs and then of names. Reads directories: for a thread."""
+def find_files(uris: Sequence[str], options: CopyOptions, outside: Outside) -> list[SourceFile]:
+    """The files that the URIs name, in the order of the URIs and then of names."""
     found: list[SourceFile] = []
     for uri in uris:
-        found.extend(_files_of(uri, options))
+        shown = f"file://{uri}" if os.path.isabs(uri) else masked(uri)
+        try:
+            files = list(islice(_files_of(uri, shown, options, outside), limits.COPY_FILES_MAX + 1))
+        except CrateError as error:
+            files = [SourceFile(uri=shown, error=error)]
+        files = files or [SourceFile(uri=shown, error=BadRequest(f"Cannot find any URI matching: {shown}"))]
+        found += (_with_format(file, options, outside) for file in sorted(files, key=lambda file: file.uri))
         if len(found) > limits.COPY_FILES_MAX:
-            raise BadRequest(f"COPY FROM {uri}: more than {limits.COPY_FILES_MAX} files")
+            raise BadRequest(f"{shown}: more than {limits.COPY_FILES_MAX} files")
     return found
 
 
-def _files_of(uri: str, options: CopyOptions) -> list[SourceFile]:
-    parts = urlsplit(uri)
-    if parts.scheme in ("", "file"):
-        path = uri if not parts.scheme else unquote(parts.path)
-        shown = uri if parts.scheme else f"file://{uri}"
+def _files_of(uri: str, shown: str, options: CopyOptions, outside: Outside) -> Iterator[SourceFile]:
+    scheme = "" if os.path.isabs(uri) or ":" not in uri else uri.partition(":")[0].lower()
+    if uri in outside.uploads:
+        body = outside.uploads[uri]
+        yield SourceFile(uri="the upload", open=lambda: io.BufferedReader(io.BytesIO(body)), size_bytes=len(body))
+    elif scheme in ("http", "https"):
+        web = WebFile(uri, outside)
+        yield SourceFile(uri=shown, open=web.open, size_bytes=web.size)
+    elif scheme in BUCKET_SCHEMES:
+        bucket = Bucket(uri, options.bucket, outside)
+        for found in bucket.matches():
+            yield SourceFile(uri=bucket.uri + found["path"], open=partial(bucket.open, found), size_bytes=found["size"])
+    elif scheme not in ("", "file"):
+        raise UnsupportedFeature(f"Cannot read {shown}: unknown scheme '{scheme}'")
+    elif not os.path.isabs(path := unquote(re.sub("^[^:]*:(//[^/]*)?", "", uri)) if scheme else uri) or "\0" in path:
+        raise BadRequest(f"Cannot read {uri}: the path of a file must be absolute")
+    elif _WILDCARDS & set(path) and not os.path.isfile(path):
+        yield from (_local(f"file://{p}", p) for p in glob.iglob(path, recursive=True) if os.path.isfile(p))
     else:
-        return [SourceFile(uri=uri, error=UnsupportedFeature(f"Cannot read {uri}: unknown scheme '{parts.scheme}'"))]
-    if not os.path.isabs(path):
-        return [SourceFile(uri=uri, error=BadRequest(f"Cannot read {uri}: the path of a file must be absolute"))]
-    if _WILDCARDS & set(path):
-        paths = sorted(p for p in glob.iglob(path, recursive=True) if os.path.isfile(p))
-        if not paths:
-            return [SourceFile(uri=shown, error=BadRequest(f"Cannot find any URI matching: {shown}"))]
-        return [_file(f"file://{p}", p, options) for p in paths]
-    return [_file(shown, path, options)]
+        yield _local(shown, path)
 
 
-def _file(uri: str, path: str, options: CopyOptions) -> SourceFile:
+def _local(uri: str, path: str) -> SourceFile:
     try:
         status = os.stat(path)
-        if not stat.S_ISREG(status.st_mode):
-            raise BadRequest(f"{path} (Not a regular file)")
-        with open(path, "rb") as file:
-            is_parquet = file.read(4) == b"PAR1"
     except OSError as error:
         return SourceFile(uri=uri, error=BadRequest(f"{path} ({error.strerror})"))
-    except BadRequest as error:
-        return SourceFile(uri=uri, error=error)
-    ending = os.path.splitext(path.lower().removesuffix(".gz").removesuffix(".gzip"))[1]
-    return SourceFile(
-        uri=uri,
-        path=path,
-        format=options.format or ("parquet" if is_parquet else _FORMATS.get(ending, "json")),
-        delimiter=options.delimiter or ("\t" if ending == ".tsv" else None),
-        size_bytes=status.st_size,
+    if not stat.S_ISREG(status.st_mode):
+        return SourceFile(uri=uri, error=BadRequest(f"{path} (Not a regular file)"))
+    return SourceFile(uri=uri, open=lambda: Path(path).open("rb"), path=path, size_bytes=status.st_size)
+
+
+def _with_format(file: SourceFile, options: CopyOptions, outside: Outside) -> SourceFile:
+    name = re.sub(r"\.(gz|gzip|zst|zstd)$", "", (file.path or file.uri.partition("?")[0]).lower())
+    ending = os.path.splitext(name)[1]
+    found = _FORMATS.get(ending, "json")
+    try:
+        if file.path:
+            with file.open() as raw:
+                found = "parquet" if raw.read(4) == b"PAR1" else found
+    except OSError as error:
+        return replace(file, error=BadRequest(f"{file.path} ({error.strerror})"))
+    file = replace(
+        file, format=options.format or found, delimiter=options.delimiter or ("\t" if ending == ".tsv" else None)
     )
+    return replace(file, open=partial(_seekable, file, outside)) if file.format == "parquet" else file
+
+
+def _seekable(file: SourceFile, outside: Outside) -> IO[bytes]:
+    """The file, or a copy of it without a name: Parquet is read from its end."""
+    raw = file.open()
+    if raw.seekable():
+        return raw
+    with raw, contextlib.ExitStack() as stack:
+        copy = stack.enter_context(tempfile.TemporaryFile(dir=outside.scratch_path))
+        while piece := raw.read(limits.COPY_CHUNK_BYTES):
+            trio.from_thread.check_cancelled()
+            if copy.tell() > limits.DOWNLOAD_BYTES_MAX:
+                raise BadRequest(f"the server gives no ranges, and the file has over {limits.DOWNLOAD_BYTES_MAX} bytes")
+            copy.write(piece)
+        copy.seek(0)
+        stack.pop_all()
+        return copy

@@ -9,7 +9,6 @@ from typing import Any, Final, TypeVar
 
 import asyncpg
 import msgspec
-import trio
 
 from cratepy import limits
 from cratepy.errors import PublisherUnreachable, SubscriptionRefused
@@ -49,30 +48,18 @@ class PublisherClient:
         self._loop.call(close)
 
     async def _ask(self, request: ListTables | ReadChanges, decode: Callable[[bytes], _T]) -> _T:
-        token, is_done = trio.lowlevel.current_trio_token(), trio.Event()
-        outcome: list[_T | Exception] = []
+        async def ask() -> _T:
+            return decode(base64.b64decode(await self._read(msgspec.json.encode(request).decode())))
 
-        async def ask() -> None:
-            try:
-                outcome.append(decode(base64.b64decode(await self._read(msgspec.json.encode(request).decode()))))
-            except Exception as error:  # told below: whatever answers there may answer anything
-                outcome.append(error)
-            token.run_sync_soon(is_done.set)
-
-        cancel = self._loop.start(ask())
         try:
-            await is_done.wait()
-        finally:
-            cancel()
-        (found,) = outcome
-        if isinstance(found, asyncpg.PostgresError) and not isinstance(found, asyncpg.PostgresConnectionError):
-            raise SubscriptionRefused(f"{self._address} answers: {found}") from found
-        if isinstance(found, Exception):
+            return await self._loop.run(ask())
+        except Exception as error:  # Whatever answers there may answer anything.
+            if isinstance(error, asyncpg.PostgresError) and not isinstance(error, asyncpg.PostgresConnectionError):
+                raise SubscriptionRefused(f"{self._address} answers: {error}") from error
             raise PublisherUnreachable(
-                f"{self._address} cannot be reached: {str(found) or type(found).__name__}. The port has to be the "
+                f"{self._address} cannot be reached: {str(error) or type(error).__name__}. The port has to be the "
                 "publisher's psql.port"
-            ) from found
-        return found
+            ) from error
 
     async def _read(self, request: str) -> str:
         connection = self._idle.pop() if self._idle else await self._connect()

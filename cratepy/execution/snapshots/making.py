@@ -19,6 +19,7 @@ from cratepy.clock import Clock
 from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, RequestTimeout
 from cratepy.execution.snapshots.access import Repositories
 from cratepy.execution.snapshots.sending import SEND_ACTION, SendShard, ShardSent
+from cratepy.model.catalog_objects import UserFunction, UserType
 from cratepy.model.commands import EndSnapshot
 from cratepy.model.snapshots import RunningSnapshot, SnapshotState
 from cratepy.model.state import ClusterState
@@ -305,7 +306,7 @@ def contents_of(snapshot: RunningSnapshot, state: ClusterState, manifests: list[
         views=tuple(view for view in state.views.values() if not is_temporary(view.name.schema)),
         roles=tuple(state.roles.values()),
         analyzers=tuple(state.analyzers.values()),
-        objects=tuple(state.objects.values()),
+        objects=(*state.defined(UserType), *state.defined(UserFunction)),
         settings=state.settings_persistent,
     )
 

@@ -16,7 +16,8 @@ from cratepy.functions.analysis.catalog import (
     TOKEN_FILTER_NAMES,
     TOKENIZER_NAMES,
 )
-from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA, RelationName
+from cratepy.model.catalog_objects import ForeignTable, UserFunction
+from cratepy.model.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.partitions import partition_ident, typed_values
 from cratepy.model.schema import ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.search import part_path
@@ -99,6 +100,8 @@ def _tables(view: SystemView) -> Iterator[Row]:
         }
     for definition_of_view in sorted(view.state.views.values(), key=lambda found: found.name):
         yield _plain_table(definition_of_view.name, "VIEW")
+    for foreign in view.state.defined(ForeignTable):
+        yield _plain_table(foreign.name, "FOREIGN")
     for name in sorted(system_tables()):
         yield _plain_table(name, "BASE TABLE")
 
@@ -173,16 +176,22 @@ def table_settings(definition: TableDefinition) -> dict[str, Any]:
     return settings
 
 
+def shown_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], ...]:
+    """Of a blob table users see the first two."""
+    return tuple((c.name, c.type) for c in definition.columns[: 2 if definition.name.schema == BLOB_SCHEMA else None])
+
+
 def _columns(view: SystemView) -> Iterator[Row]:
     for definition in user_tables(view.state):
         by_name = {column.name: column for column in definition.columns}
-        flat = flat_columns(((column.name, column.type) for column in definition.columns), wraps=False)
+        flat = flat_columns(shown_columns(definition), wraps=False)
         places = {path: place for place, path in enumerate(definition.ordinals, start=1)}
         for natural, (printed, path, data_type) in enumerate(flat, start=1):
             column = by_name[path[0]] if len(path) == 1 else None
             ordinal = places.get(printed, natural)
             yield _column_row(definition.name, printed, path, data_type, ordinal, column, definition)
-    for name, columns in sorted(view.describe_views(view.state).items()):
+    foreign = {one.name: tuple((c.name, c.type) for c in one.columns) for one in view.state.defined(ForeignTable)}
+    for name, columns in sorted({**view.describe_views(view.state), **foreign}.items()):
         for ordinal, (printed, path, data_type) in enumerate(flat_columns(columns), start=1):
             yield _column_row(name, printed, path, data_type, ordinal, None, None)
     required = required_system_columns()
@@ -327,7 +336,7 @@ def _collations(view: SystemView) -> Iterable[Row]:
 
 
 def _routines(view: SystemView) -> Iterator[Row]:
-    """What analyzers are made of, and the analyzers, custom ones too."""
+    """What analyzers are made of, the analyzers, custom ones too, and users' functions."""
     kinds = (
         ("ANALYZER", {*BUILTIN_ANALYZERS, *view.state.analyzers}),
         ("CHAR_FILTER", set(CHAR_FILTER_NAMES)),
@@ -337,6 +346,17 @@ def _routines(view: SystemView) -> Iterator[Row]:
     for kind, names in kinds:
         for name in sorted(names):
             yield {"routine_name": name, "routine_type": kind, "is_deterministic": False}
+    for function in view.state.defined(UserFunction):
+        yield {
+            "routine_name": function.name.name,
+            "routine_schema": function.name.schema,
+            "specific_name": function.specific_name,
+            "routine_type": "FUNCTION",
+            "routine_body": function.language,
+            "routine_definition": function.source,
+            "data_type": function.result.name,
+            "is_deterministic": True,
+        }
 
 
 PROVIDERS: Final[Mapping[str, Provider]] = {

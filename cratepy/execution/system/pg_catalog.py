@@ -10,13 +10,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from typing import Any, Final
 
-from cratepy.execution.system.information_schema import schema_names, user_tables
+from cratepy.execution.system.information_schema import schema_names, shown_columns, user_tables
 from cratepy.execution.system.pg_types import relation_of
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.catalog import index_definition
 from cratepy.functions.procedure_texts import pseudo_type_oid
 from cratepy.functions.registry import procedures
-from cratepy.model.catalog_objects import user_type
+from cratepy.model.catalog_objects import ForeignTable, UserFunction, user_type
 from cratepy.model.names import CATALOG_NAME, RelationName
 from cratepy.model.oids import (
     DATABASE_OID,
@@ -66,8 +66,9 @@ def _pg_database(view: SystemView) -> Iterable[Row]:
 def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple[tuple[str, DataType], ...]]]:
     """Everything with columns: (oid, name, relkind, columns)."""
     for definition in user_tables(view.state):
-        columns = tuple((column.name, column.type) for column in definition.columns)
-        yield definition.oid, definition.name, "r", columns
+        yield definition.oid, definition.name, "r", shown_columns(definition)
+    for foreign in view.state.defined(ForeignTable):
+        yield foreign.oid, foreign.name, "f", tuple((column.name, column.type) for column in foreign.columns)
     described = view.describe_views(view.state)
     for found in sorted(view.state.views.values(), key=lambda found: found.name):
         yield found.oid, found.name, "v", described.get(found.name, ())
@@ -391,7 +392,20 @@ def pg_procs() -> tuple[Row, ...]:
 
 
 def _pg_proc(view: SystemView) -> Iterable[Row]:
-    return pg_procs()
+    yield from pg_procs()
+    for function in view.state.defined(UserFunction):
+        yield {
+            **pg_procs()[0],
+            "oid": procedure_oid(function.key),
+            "proname": function.name.name,
+            "pronamespace": schema_oid(function.name.schema),
+            "prokind": "a" if function.is_aggregate else "f",
+            "proisstrict": False,
+            "pronargs": len(function.parameters),
+            "proargtypes": list(map(type_oid, function.parameters)),
+            "prorettype": type_oid(function.result),
+            "prosrc": function.source,
+        }
 
 
 def _pg_language(view: SystemView) -> Iterable[Row]:

@@ -36,7 +36,11 @@ def seen_by(user: str, local: LocalView) -> LocalView:
     views = {key: view for key, view in local.state.views.items() if access.sees(view.name.schema, view.name.name)}
     schemas = tuple(filter(access.sees, local.state.schemas))
     sequences = {key: one for key, one in local.state.sequences.items() if access.sees(*one.guarded_as)}
-    objects = {key: one for key, one in local.state.objects.items() if access.sees(one.name.schema)}
+    objects = {
+        key: one
+        for key, one in local.state.objects.items()
+        if (access.sees(one.name.schema, one.name.name) if one.name.schema else access.may("AL"))
+    }
     seen = replace(
         local,
         state=msgspec.structs.replace(

@@ -14,6 +14,7 @@ import pyarrow as pa
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.system import (
     checks,
+    foreign,
     information_schema,
     mirror_tables,
     pg_catalog,
@@ -37,6 +38,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
     for schema, providers in (
         ("information_schema", information_schema.PROVIDERS),
         ("information_schema", roles.INFORMATION_SCHEMA),
+        ("information_schema", foreign.PROVIDERS),
         ("pg_catalog", pg_catalog.PROVIDERS),
         ("pg_catalog", pg_session.PROVIDERS),
         ("pg_catalog", pg_types.PROVIDERS),

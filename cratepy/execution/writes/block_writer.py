@@ -160,7 +160,7 @@ class BlockWriter:
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
             begun: Begun | None = None
             try:
-                if is_small:
+                if is_small and not context.calls_user_functions:
                     grown = fill()
                 elif begins:
                     work = partial(self._fill_and_begin, fill, program, block, only_if_new=only_if_new)

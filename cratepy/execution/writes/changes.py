@@ -33,6 +33,7 @@ from cratepy.execution.writes.program import Changes
 from cratepy.execution.writes.recheck import recheck_of
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.router import WriteRouter
+from cratepy.execution.writes.row_expressions import computed
 from cratepy.execution.writes.single_changes import SingleChanges, is_by_one_key
 from cratepy.execution.writes.updater import Candidates, ReadRows, UpdateOutcome, Updater
 from cratepy.execution.writes.values import at_rest, values_of
@@ -103,7 +104,7 @@ class Changer:
             return await self.update(plan, context)
         if plan.returning:
             layout = self._layout(plan)
-            return returning_result(plan.returning, pieces, layout, self._engine, context)
+            return await computed(context, returning_result, plan.returning, pieces, layout, self._engine, context)
         return Result(rowcount=changed)
 
     def update_nowait(self, plan: UpdatePlan, context: StatementContext) -> BegunWrite | None:
@@ -143,7 +144,9 @@ class Changer:
         if not deleted and self._lost_version_to_resize(plan, before):
             return await self.delete(plan, context)
         if plan.returning:
-            return returning_result(plan.returning, pieces, self._layout(plan), self._engine, context)
+            return await computed(
+                context, returning_result, plan.returning, pieces, self._layout(plan), self._engine, context
+            )
         return Result(rowcount=deleted)
 
     def _lost_version_to_resize(self, plan: UpdatePlan | DeletePlan, before: ClusterState) -> bool:
@@ -205,7 +208,7 @@ class Changer:
                     return outcome
                 layout = self._layouts.of(candidates.definition)
                 newer = await self._updater.read_rows(candidates, conflicts, layout, outcome)
-                newer = self._updater.still_wanted(candidates, newer, context)
+                newer = await computed(context, self._updater.still_wanted, candidates, newer, context)
                 pending = newer.positions
                 if not pending:
                     return outcome

@@ -40,6 +40,7 @@ from cratepy.execution.writes.program import RowPrograms, insert_program, row_in
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.router import WriteRouter
 from cratepy.execution.writes.row_block import TargetValues
+from cratepy.execution.writes.row_expressions import computed
 from cratepy.execution.writes.single_changes import SingleChanges
 from cratepy.execution.writes.values import (
     values_of,
@@ -104,7 +105,7 @@ class Inserter:
         return self._router.begin_row(layout.definition, place, "insert", *row, outcome_of)
 
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
-        columns, count = _values(plan, context)
+        columns, count = await computed(context, _values, plan, context)
         program = insert_program(plan)
         # Parameters come as the client sent them.
         block, begun = await self._blocks.build_and_begin(
@@ -116,7 +117,7 @@ class Inserter:
         if outcome.errors:
             raise _told(first_error(outcome.errors), written=outcome.written, count=count)
         if plan.returning:
-            return self._returning(plan, outcome.pieces, outcome.layout, context)
+            return await computed(context, self._returning, plan, outcome.pieces, outcome.layout, context)
         return Result(rowcount=outcome.written)
 
     def _returning(
@@ -186,7 +187,7 @@ class Inserter:
         if not plan.returning:
             return Result(rowcount=written)
         layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
-        return self._returning(plan, pieces, layout, context)
+        return await computed(context, self._returning, plan, pieces, layout, context)
 
     # --- bulk --------------------------------------------------------------------------------------------------------
 

@@ -5,11 +5,13 @@ If a batch fails it is halved until the bad rows stand alone: the error belongs 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TypeVar, TypeVarTuple
 
 import pyarrow as pa
+import trio
 
-from cratepy.errors import CrateError, FunctionUnknown
+from cratepy.errors import CrateError, FunctionUnknown, ScriptStopped
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.substitution import mapped
 from cratepy.functions.evaluate import subexpressions
@@ -18,6 +20,18 @@ from cratepy.model.arrow import arrow_type
 from cratepy.model.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
+
+_Result = TypeVar("_Result")
+_Arguments = TypeVarTuple("_Arguments")
+
+
+async def computed(
+    context: StatementContext, compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments
+) -> _Result:
+    """At once; but on a thread if the statement calls users' functions, which may take seconds for one row."""
+    if not context.calls_user_functions:
+        return compute(*arguments)
+    return await trio.to_thread.run_sync(compute, *arguments, abandon_on_cancel=True)
 
 
 def columns_of(items: Iterable[Item]) -> dict[int, Column]:
@@ -94,6 +108,8 @@ def _halved(
     try:
         yield engine.evaluate(items, batch, context)
         return
+    except ScriptStopped:
+        raise
     except CrateError as error:
         if batch.num_rows <= 1:
             errors.setdefault(offset, error)

@@ -33,7 +33,7 @@ from cratepy.execution.writes.parts import RowWrites
 from cratepy.execution.writes.program import Changes
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.router import WriteRouter
-from cratepy.execution.writes.row_expressions import evaluate
+from cratepy.execution.writes.row_expressions import computed, evaluate
 from cratepy.execution.writes.values import column_of_values
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
@@ -145,12 +145,16 @@ class Updater:
                 now, pending = _first_of_each(pending, candidates.ids, keeps_order=stops_at_error)
                 layout = self._layouts.of(definition)
                 found = await self.read_rows(candidates, now, layout, outcome)
-                found = self.still_wanted(candidates, found, context)
+                found = await computed(context, self.still_wanted, candidates, found, context)
                 if changes.condition is not None and found.positions:
-                    found = self._satisfying(changes.condition, found, others, context, outcome)
+                    found = await computed(
+                        context, self._satisfying, changes.condition, found, others, context, outcome
+                    )
                 if not found.positions:
                     continue
-                block, grown = changed_rows(
+                block, grown = await computed(
+                    context,
+                    changed_rows,
                     layout,
                     found.columns,
                     len(found.positions),

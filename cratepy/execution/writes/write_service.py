@@ -39,6 +39,7 @@ from cratepy.execution.cpu import Workers
 from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.files.progress import CopyProgress
+from cratepy.execution.outside import Outside
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.begun import BegunWrite
@@ -96,6 +97,7 @@ class WriteService:
         transport: Transport | None = None,
         clock: Clock | None = None,
         sequences: Sequences | None = None,
+        outside: Outside | None = None,
     ) -> None:
         clock = SystemClock() if clock is None else clock
         self._cluster = cluster
@@ -145,6 +147,7 @@ class WriteService:
             singles=singles,
         )
         self._blocks = blocks
+        self._outside = outside or Outside()
         self._copier: Copier | None = None
 
     def register(self) -> None:
@@ -187,7 +190,7 @@ class WriteService:
         if self._copier is None:
             from cratepy.execution.files.copy_from import Copier  # readers of files, which most nodes never need
 
-            self._copier = Copier(cluster=self._cluster, blocks=self._blocks)
+            self._copier = Copier(cluster=self._cluster, blocks=self._blocks, outside=self._outside)
         return await self._copier.copy_from(plan, context)
 
     def copy_progress(self, job_id: str) -> CopyProgress | None:

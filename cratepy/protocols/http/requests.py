@@ -203,6 +203,18 @@ class RequestParser:
         raise ValueError(text)
 
 
+def is_forged(headers: Mapping[str, str]) -> bool:
+    """Whether a browser sends this POST for a page of another site, with the user's address and login.
+
+    It would have asked first for one of JSON (the Fetch standard's preflight), and only a proxy can have allowed that.
+    """
+    if headers.get("content-type", "").partition(";")[0].strip().lower() == "application/json":
+        return False
+    if "sec-fetch-site" in headers:
+        return headers["sec-fetch-site"] not in ("same-origin", "none")
+    return "origin" in headers and headers["origin"].partition("://")[2] != headers.get("host")
+
+
 def _target(url: bytes) -> tuple[str, str]:
     """Path and query of a request's target, which is one of the forms of RFC 9112, 3.2: ``/path?query``, a whole URL, or ``*``."""
     if not url.startswith((b"/", b"*")):

@@ -17,7 +17,6 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.chains import chain
 from cratepy.sql.analyze.context import Context, Fold
 from cratepy.sql.analyze.copy_streams import copy_stream
-from cratepy.sql.analyze.missing import missing_object
 from cratepy.sql.analyze.publications import replication_statement
 from cratepy.sql.analyze.queries import analyze_query
 from cratepy.sql.analyze.rights import check_rights
@@ -55,6 +54,7 @@ def analyze(
     try:
         for _ in range(2):
             context = Context(catalog, session, fold, new_id, given)
+            context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.not_enforced(reason)
             statement, tag = _statement(context, parsed.tree, parsed)
@@ -76,6 +76,7 @@ def analyze(
         tag=tag,
         is_cacheable=context.is_cacheable,
         reads_catalog=context.reads_catalog,
+        calls_user_functions=context.calls_user_functions,
         notices=tuple(dict.fromkeys(context.notices)),
     )
 
@@ -104,8 +105,6 @@ def _statement(
             return copies.copy_from(context, node), "COPY"
         case statement_tree.CopyStreamNode():
             return AnalyzedDirect(plan=copy_stream(context, node), columns=None, tag="COPY"), "COPY"
-        case statement_tree.MissingObject():
-            return missing_object(context, node)
         case (
             statement_tree.CreateRoleNode()
             | statement_tree.AlterRoleNode()
@@ -145,6 +144,9 @@ def _statement(
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
             | statement_tree.SequenceNode()
+            | statement_tree.FunctionNode()
+            | statement_tree.ForeignNode()
+            | statement_tree.CreateBlobTableNode()
             | statement_tree.CreateTypeNode()
             | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()

@@ -10,15 +10,39 @@ import msgspec
 
 from cratepy.errors import FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.model.expressions import Aggregate, Call, Column, Expression, Frame, FrameBound, Literal, SortKey, Window
+from cratepy.model.expressions import (
+    Aggregate,
+    Branch,
+    Call,
+    Case,
+    Column,
+    Expression,
+    Frame,
+    FrameBound,
+    Literal,
+    SortKey,
+    Window,
+)
 from cratepy.model.relations import Item
-from cratepy.model.types import ANY_JSON, BIGINT, BOOLEAN, TIMESTAMPTZ, UNDEFINED, DataType, Field, array_of
-from cratepy.sql.analyze.expressions import ExpressionAnalyzer
+from cratepy.model.types import (
+    ANY_JSON,
+    BIGINT,
+    BOOLEAN,
+    INTEGER,
+    NUMERIC_KINDS,
+    TIMESTAMPTZ,
+    UNDEFINED,
+    DataType,
+    Field,
+    array_of,
+)
+from cratepy.sql.analyze.expressions import ExpressionAnalyzer, negated
 from cratepy.sql.analyze.json_calls import JSON_CALLS, plain_json_call
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.session_calls import SESSION_CALLS
 from cratepy.sql.analyze.table_sizes import SIZE_FUNCTIONS, size_query
 from cratepy.sql.analyze.typing import cast_to, resolved, settled
+from cratepy.sql.analyze.user_functions import user_call
 from cratepy.sql.analyze.walk import is_written_alike
 from cratepy.sql.parse import tree
 
@@ -43,6 +67,18 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if node.name[-1] in JSON_CALLS:
         node = plain_json_call(node, a.scope)
     name = ".".join(node.name)
+    if not registry.is_built_in(name) and (overloads := a.context.catalog.functions(node.name)):
+        return user_call(a, node, overloads)
+    match name.removeprefix("pg_catalog."), node.arguments:
+        case "date_part", (tree.StringWord() as unit, moment) if registry.is_built_in(f"extract_{unit.value.lower()}"):
+            return a.call(f"extract_{unit.value.lower()}", [a.analyze(moment)], node)
+        case "_rounded", (argument,):  # Of other dialects, whose casts to whole numbers round.
+            value = a.analyze(argument)
+            if value.type == BOOLEAN:
+                branches = (Branch(value, Literal(1, INTEGER)), Branch(negated(value, True), Literal(0, INTEGER)))
+                return Case(branches, Literal(None, INTEGER), INTEGER)
+            has_fraction = value.type.kind in NUMERIC_KINDS and not value.type.is_integer
+            return a.call("round", [value, Literal(0, INTEGER)], node) if has_fraction else value
     if node.over is not None:
         return _window(a, name, node, node.over)
     if registry.is_aggregate(name):

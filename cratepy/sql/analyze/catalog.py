@@ -18,8 +18,8 @@ from cratepy.errors import (
     SQLParseError,
 )
 from cratepy.functions.analysis.catalog import BUILTIN_ANALYZERS
-from cratepy.model.catalog_objects import user_type
-from cratepy.model.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER, SYSTEM_SCHEMAS, RelationName
+from cratepy.model.catalog_objects import ForeignTable, UserFunction, user_type
+from cratepy.model.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER, SYSTEM_SCHEMAS, RelationName
 from cratepy.model.roles import Access, Permission
 from cratepy.model.schema import TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
@@ -39,11 +39,11 @@ class SystemTable(msgspec.Struct, frozen=True):
     columns: SystemColumns
 
 
-Found = TableDefinition | ViewDefinition | SystemTable
+Found = TableDefinition | ViewDefinition | ForeignTable | SystemTable
 
 
 class _Index(msgspec.Struct, frozen=True):
-    relations: dict[RelationName, TableDefinition | ViewDefinition]
+    relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable]
     schemas: frozenset[str]
 
 
@@ -55,12 +55,14 @@ def _index(state: ClusterState) -> _Index:
     for known, index in _LAST:
         if known is state:
             return index
-    relations: dict[RelationName, TableDefinition | ViewDefinition] = {}
+    relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable] = {}
     for table in state.tables.values():
         if table.definition.is_relation:
             relations[table.definition.name] = table.definition
     for view in state.views.values():
         relations[view.name] = view
+    for foreign in state.defined(ForeignTable):
+        relations[foreign.name] = foreign
     schemas = frozenset(
         {
             *SYSTEM_SCHEMAS,
@@ -98,6 +100,7 @@ class CatalogView:
     ) -> None:
         self._has_postgres_types = has_postgres_types
         self.state = state
+        self.sees_blob_parts = False
         self.search_path = search_path
         self.access = Access(state.roles, user)
         self._index = _index(state)
@@ -147,6 +150,14 @@ class CatalogView:
         schema = self.temporary_schema or schema if schema == PG_TEMP else schema
         return [RelationName(place, name) for place in ((schema,) if schema else self._path())]
 
+    def functions(self, parts: tuple[str, ...]) -> list[UserFunction]:
+        """The overloads in the first schema that has any."""
+        named = [known for known in self.state.defined(UserFunction) if known.name.name == parts[-1]]
+        by_schema = (
+            [known for known in named if known.name == name] for name in (self.candidates(parts) if named else ())
+        )
+        return next(filter(None, by_schema), [])
+
     def user_type(self, parts: tuple[str, ...]) -> DataType | None:
         known = {user_type(kind).name: kind for kind in reversed(self.state.user_types())}
         return next((known[name] for name in self.candidates(parts) if name in known), None)
@@ -183,7 +194,8 @@ class CatalogView:
         ``is_local``: it changes only how this cluster keeps the table, so a subscribed one allows it.
         """
         found = self.relation(parts, permission=_PERMISSIONS.get(operation, "DDL"))
-        if not isinstance(found, TableDefinition):
+        is_hidden = self.hides_parts(found) and not (is_local or operation in ("DROP", "REFRESH", "OPTIMIZE"))
+        if not isinstance(found, TableDefinition) or is_hidden:
             raise OperationOnInaccessibleRelation(
                 f'The relation "{found.name}" doesn\'t support or allow {spoken(operation)} operations'
             )
@@ -191,6 +203,10 @@ class CatalogView:
         if not is_local:
             check_replication(found, operation)
         return found
+
+    def hides_parts(self, found: Found) -> bool:
+        """Whether it is a blob table, of which users' statements see digests and times only."""
+        return found.name.schema == BLOB_SCHEMA and not self.sees_blob_parts
 
     def new_name(self, parts: tuple[str, ...]) -> RelationName:
         """The full name of a relation to be made."""

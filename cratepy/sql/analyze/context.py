@@ -43,7 +43,12 @@ class Context:
         self.is_cacheable = True
         #: A function asks for names or definitions by oid.
         self.reads_catalog = False
+        self.calls_user_functions = False
+        #: The statement is DDL.
+        self.is_defining = False
         self.view_depth = 0
+        #: The statement writes what it reads, so types of files are inferred from all their rows.
+        self.stores_rows = False
         self.notices: list[str] = []
         #: The names of a WITH that stands before an INSERT, UPDATE or DELETE.
         self.with_names: dict[str, WithBinding] = {}

@@ -7,6 +7,7 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
+from cratepy.functions import registry
 from cratepy.model.partitions import partition_columns, value_of_text
 from cratepy.model.plan import CopyFromPlan, InsertPlan
 from cratepy.model.relations import OutputColumn
@@ -19,7 +20,7 @@ from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.partition_clause import partition_values
 from cratepy.sql.analyze.scope import Scope
 from cratepy.sql.analyze.sequences import numbered_defaults
-from cratepy.sql.analyze.settings import constant
+from cratepy.sql.analyze.settings import boolean_value, constant
 from cratepy.sql.analyze.statements import (
     AnalyzedCopyFrom,
 )
@@ -49,6 +50,10 @@ def copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCo
         targets = target_names(table, tuple(tree.Name((name,)) for name in node.columns))
     options = {name: constant(context, value) for name, value in node.options}
     chosen = options.pop("format", None)
+    waits = boolean_value(options.pop("wait_for_completion", True))
+    if node.returns_summary and not waits:
+        raise UnsupportedFeature("Cannot use RETURN SUMMARY with wait_for_completion=false")
+    nodes = _filtered_nodes(context, options.pop("node_filters")) if "node_filters" in options else None
     plan = CopyFromPlan(
         table_uuid=table.uuid,
         table=table.name,
@@ -67,8 +72,26 @@ def copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCo
         ),
         returns_summary=node.returns_summary,
         partition=_partition(context, table, node),
+        nodes=nodes,
+        waits=waits,
     )
     return AnalyzedCopyFrom(plan=plan, columns=_summary(context) if node.returns_summary else None)
+
+
+def _filtered_nodes(context: Context, filters: object) -> tuple[str, ...]:
+    """The nodes whose names and ids are as the regular expressions say."""
+    if not isinstance(filters, dict) or not filters.keys() <= {"name", "id"}:
+        raise SQLParseError(f"Invalid node_filters {filters}: it is an object with the keys name and id")
+    matches = registry.declaration_of("op_~").row
+    assert matches is not None
+    found = tuple(
+        node.id
+        for node in context.catalog.state.nodes.values()
+        if all(matches(getattr(node, key), f"^(?:{pattern})$") for key, pattern in filters.items())
+    )
+    if not found:
+        raise SQLParseError(f"No node matches node_filters {filters}")
+    return found
 
 
 def _partition(

@@ -36,13 +36,16 @@ from cratepy.model.temporary import PG_TEMP, is_temporary
 from cratepy.sql.analyze import analyzers, table_definitions
 from cratepy.sql.analyze.alter_columns import column_at, with_column
 from cratepy.sql.analyze.alter_tables import alter_table, swap_tables
+from cratepy.sql.analyze.blob_tables import create_blob_table
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.foreign import define_foreign
 from cratepy.sql.analyze.partition_clause import partition_uuid
 from cratepy.sql.analyze.queries import analyze_query
 from cratepy.sql.analyze.sequences import create_or_restart, drop_sequences
 from cratepy.sql.analyze.settings import constant, optimize_option
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
+from cratepy.sql.analyze.user_functions import define_function
 from cratepy.sql.analyze.user_types import add_label, create_type, drop_types
 from cratepy.sql.parse import statement_tree
 
@@ -58,6 +61,9 @@ _Node = (
     | statement_tree.RefreshNode
     | statement_tree.OptimizeNode
     | statement_tree.SequenceNode
+    | statement_tree.FunctionNode
+    | statement_tree.ForeignNode
+    | statement_tree.CreateBlobTableNode
     | statement_tree.CreateTypeNode
     | statement_tree.AddLabelNode
     | statement_tree.CommentNode
@@ -68,6 +74,7 @@ def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
     """The statement's plan and its command tag."""
     # Every plan here holds what is true now; the next run must look again.
     context.is_cacheable = False
+    context.is_defining = True
     match node:
         case statement_tree.CreateTableNode():
             if node.query is not None:
@@ -90,6 +97,12 @@ def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
                 if isinstance(altered, ResizePlan | ConstraintPlan | NoOperationPlan)
                 else _command(altered, "ALTER")
             )
+        case statement_tree.FunctionNode():
+            return _command(define_function(context, node), "CREATE" if node.result else "DROP")
+        case statement_tree.ForeignNode():
+            return _direct(define_foreign(context, node), node.action.upper())
+        case statement_tree.CreateBlobTableNode():
+            return _direct(create_blob_table(context, node.table), "CREATE")
         case statement_tree.CreateTypeNode():
             return _command(create_type(context, node), "CREATE")
         case statement_tree.AddLabelNode():

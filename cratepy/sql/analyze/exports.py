@@ -7,6 +7,7 @@ which the rows come into the files of their shards.
 from __future__ import annotations
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.external import BUCKET_OPTIONS
 from cratepy.model.plan import CopyToPlan, QueryPlan
 from cratepy.model.schema import TableDefinition
 from cratepy.model.types import TEXT
@@ -20,14 +21,14 @@ from cratepy.sql.analyze.statements import AnalyzedCopyTo, AnalyzedQuery
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
 
-_FORMATS = ("json_array", "json_object")
+_FORMATS = ("json_array", "json_object", "parquet")
 
 
 def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo:
     """A COPY TO. Raises CrateErrors of its names, options and expressions."""
     table = context.catalog.table(node.name, "COPY TO")
     options = {name: constant(context, value) for name, value in node.options}
-    is_gzip, line_format = _checked(options)
+    compression, line_format = _checked(options)
     if not node.columns and line_format == "json_array":
         raise UnsupportedFeature("Output format not supported without specifying columns.")
     # Not ``_raw``: numbers that JSON does not have are texts here, which COPY FROM reads.
@@ -54,7 +55,10 @@ def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo
         is_whole=not node.columns,
         partition_columns=len(table.partitioned_by),
         names=names if line_format == "json_object" or not node.columns else None,
-        is_gzip=is_gzip,
+        compression=compression,
+        is_parquet=line_format == "parquet",
+        bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
+        waits=boolean_value(options.get("wait_for_completion", True)),
     )
     return AnalyzedCopyTo(plan=plan, query=query)
 
@@ -70,17 +74,12 @@ def _whole_row(table: TableDefinition, node: statement_tree.CopyToNode) -> list[
     ]
 
 
-def _checked(options: dict[str, object]) -> tuple[bool, str | None]:
-    """Whether the files are compressed, and the format; None is the default one."""
+def _checked(options: dict[str, object]) -> tuple[str | None, str | None]:
+    """The compression and the format; None is the default one."""
     for name in options:
-        if name in ("protocol", "node_filters", "key", "sas_token"):
-            raise UnsupportedFeature(f"Setting '{name}' of COPY TO is not supported by this server")
-        if name not in ("compression", "format", "wait_for_completion"):
+        if name not in ("compression", "format", "wait_for_completion", *BUCKET_OPTIONS):
             raise SQLParseError(f"Setting '{name}' is not supported")
-    if not boolean_value(options.get("wait_for_completion", True)):
-        raise UnsupportedFeature("COPY TO with wait_for_completion = false is not supported by this server")
-    compression = _one_of(options.get("compression"), ("gzip",))
-    return compression is not None, _one_of(options.get("format"), _FORMATS)
+    return _one_of(options.get("compression"), ("gzip", "zstd")), _one_of(options.get("format"), _FORMATS)
 
 
 def _one_of(value: object, supported: tuple[str, ...]) -> str | None:

@@ -369,8 +369,9 @@ def _aligned(a: ExpressionAnalyzer, left: Expression, right: Expression) -> tupl
 
 def _function(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     from cratepy.sql.analyze.calls import analyze_call  # calls hold expressions and expressions hold calls
+    from cratepy.sql.analyze.matching import knn_match
 
-    return analyze_call(a, node)
+    return knn_match(a, node) if node.name == ("knn_match",) else analyze_call(a, node)
 
 
 def _subquery(a: ExpressionAnalyzer, node: Any) -> Expression:

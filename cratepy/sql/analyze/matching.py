@@ -18,6 +18,7 @@ from cratepy.functions.analysis.catalog import find_analyzer
 from cratepy.functions.analysis.match_options import check_option_names, match_options
 from cratepy.model.expressions import Call, Column, Expression, Literal, OuterColumn
 from cratepy.model.relations import (
+    NEAREST,
     Apply,
     Filter,
     Item,
@@ -34,7 +35,7 @@ from cratepy.model.relations import (
 )
 from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.search import IndexedSource, part_path
-from cratepy.model.types import BOOLEAN, DOUBLE, GEO_SHAPE, TEXT, DataType, innermost
+from cratepy.model.types import BOOLEAN, DOUBLE, GEO_SHAPE, INTEGER, TEXT, DataType, innermost
 from cratepy.records import dataclass
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, compare, negated
 from cratepy.sql.analyze.naming import printed
@@ -87,7 +88,7 @@ def match_node(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
     if targets[0].type == GEO_SHAPE:
         return _shape_match(a, node, targets)
     kind, options, late = _options(a, node, targets[0].definition)
-    term = _term(a, node)
+    term = _term(a, node.term)
     predicates = [compare(a, "=", a.analyze(t.node), term, node) for t in targets if t.index is None]
     if predicates and (kind == "phrase_prefix" or any(name == "fuzziness" for name, _ in (*options, *late))):
         bare = next(target.name for target in targets if target.index is None)
@@ -110,7 +111,7 @@ def _shape_match(a: ExpressionAnalyzer, node: tree.MatchNode, targets: list[_Tar
         )
     if len(targets) > 1 or node.options:
         raise SQLParseError("MATCH on a column of type geo_shape takes one column and no options")
-    arguments = [a.analyze(targets[0].node), _term(a, node, GEO_SHAPE)]
+    arguments = [a.analyze(targets[0].node), _term(a, node.term, GEO_SHAPE)]
     if kind == "within":
         return a.call("within", arguments, node)
     return negated(a.call("intersects", arguments, node), kind == "disjoint")
@@ -142,12 +143,41 @@ def _indexed(
         late_options=late,
         late_boosts=tuple(t.boost if isinstance(t.boost, Expression) else None for t in targets) if is_late else (),
     )
-    target = targets[0]
+    return _as_column(a, targets[0], wanted)
+
+
+def knn_match(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
+    """``knn_match(column, vector, k)`` as a column of the scan it is about."""
+    if len(node.arguments) != 3:
+        raise SQLParseError("knn_match takes a column, a vector and a number of neighbours")
+    column, vector, count = node.arguments
+    if a.place not in ("WHERE", "ON") or not isinstance(column, tree.Name):
+        raise UnsupportedFeature(
+            "knn_match can only be used in WHERE clause for tables as it needs an index to operate on"
+        )
+    target = _target(a, column, None)
+    if target.type.kind != "float_vector" or target.index is None:
+        raise SQLParseError(f"knn_match needs a column of type float_vector, not of '{target.type.name}'")
+    term, k = _term(a, vector, DataType("float_vector")), cast_to(a.context, a.analyze(count), INTEGER)
+    if any(isinstance(part, Column | OuterColumn) for part in nodes(k)):
+        raise UnsupportedFeature("The number of neighbours of knn_match is a constant or a parameter")
+    wanted = TextMatch(
+        source="",
+        name=f"knn_match({target.name}, {expression_text(term)}, {expression_text(k)})",
+        columns=(IndexedSource(target.index, 1.0),),
+        text=term,
+        kind=NEAREST,
+        late_options=(("k", k),),
+    )
+    return _as_column(a, target, wanted)
+
+
+def _as_column(a: ExpressionAnalyzer, target: _Target, wanted: TextMatch) -> Expression:
     if isinstance(target.source, TableSource):
         column: Expression = target.source.add_match(wanted)
     else:
         column = _exposed(target, wanted, a.context.next_id())
-    if target.depth and any(isinstance(part, Column) for part in nodes(term)):
+    if target.depth and any(isinstance(part, Column) for part in nodes(wanted.text)):
         raise UnsupportedFeature("A subquery as the query term of MATCH must be where its table is")
     for _ in range(target.depth):
         column = as_outer(column)
@@ -243,7 +273,7 @@ def _indexed_column(
         return kind, None if index is None else f"c{index.oid}"
     if column.index == "off" and kind.kind == "text":
         raise SQLParseError(f"Cannot search on field [{name}] since it is not indexed.")
-    return kind, f"c{column.oid}" if column.index == "fulltext" else None
+    return kind, f"c{column.oid}" if column.index == "fulltext" or kind.kind == "float_vector" else None
 
 
 # --- columns of subqueries and views ---------------------------------------------------------------------------------
@@ -310,16 +340,16 @@ def _check_types(targets: list[_Target]) -> None:
             )
 
 
-def _term(a: ExpressionAnalyzer, node: tree.MatchNode, kind: DataType = TEXT) -> Expression:
+def _term(a: ExpressionAnalyzer, node: tree.Node, kind: DataType = TEXT) -> Expression:
     """One value for the statement. One of a subquery is the column of its Apply, which becomes a value before anything moves."""
     waiting = len(a.applies)
-    term = cast_to(a.context, a.analyze(node.term), kind)
+    term = cast_to(a.context, a.analyze(node), kind)
     values = a.applies[waiting:]
     if values and (a.place != "WHERE" or not all(is_self_contained(value.right) for value in values)):
         raise UnsupportedFeature("A subquery as the query term of MATCH must not depend on rows")
     known = {value.id for value in values}
     if any(isinstance(part, Column | OuterColumn) and part.id not in known for part in nodes(term)):
-        raise UnsupportedFeature(f"The query term of MATCH must not depend on columns: {printed(node.term)}")
+        raise UnsupportedFeature(f"The query term of MATCH must not depend on columns: {printed(node)}")
     if isinstance(term, Literal) and term.value is None:
         raise SQLParseError("cannot use NULL as query term in match predicate")
     return term

@@ -30,6 +30,7 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.CreateSubscriptionNode()
             | statement_tree.AlterSubscriptionNode()
             | statement_tree.DropReplicationNode()
+            | statement_tree.ForeignNode()
         ):
             access.require("AL")
         case statement_tree.AlterRoleNode():
@@ -76,13 +77,17 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.RefreshNode()
             | statement_tree.OptimizeNode()
             | statement_tree.SequenceNode()
+            | statement_tree.FunctionNode()
+            | statement_tree.CreateBlobTableNode()
             | statement_tree.CreateTypeNode()
             | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
         ):
             pass  # where their relations are found, or the schema of a new one
-        case statement_tree.CopyFromNode() | statement_tree.CopyToNode():
-            raise MissingPrivilege(f"Only '{SUPERUSER}' may read and write files of a node")
+        case statement_tree.CopyFromNode():
+            access.require("FILES")
+        case statement_tree.CopyToNode():
+            raise MissingPrivilege(f"Only '{SUPERUSER}' may write files")
         case statement_tree.ExplainStatement() | statement_tree.DeclareStatement():
             pass  # as what is explained or declared
         case statement_tree.ScriptNode() | statement_tree.PrepareNode() | statement_tree.ExecuteNode():
@@ -99,7 +104,6 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.CloseStatement()
             | statement_tree.CopyStreamNode()
             | statement_tree.CopyOtherNode()
-            | statement_tree.MissingObject()
         ):
             pass  # about the session, or about nothing that there is
         case _:

@@ -14,7 +14,16 @@ from cratepy.model.commands import AlterRole, ChangePrivileges, Command, CreateR
 from cratepy.model.expressions import Expression
 from cratepy.model.names import SUPERUSER
 from cratepy.model.plan import CommandPlan, RolePlan
-from cratepy.model.roles import OPEN_SCHEMAS, PERMISSIONS, JwtIdentity, Permission, Privilege, Role, Securable
+from cratepy.model.roles import (
+    NODE_PERMISSIONS,
+    OPEN_SCHEMAS,
+    PERMISSIONS,
+    JwtIdentity,
+    Permission,
+    Privilege,
+    Role,
+    Securable,
+)
 from cratepy.model.schema import SettingValue, ViewDefinition
 from cratepy.model.session_settings import DEFINITIONS
 from cratepy.model.types import TEXT
@@ -134,14 +143,20 @@ def _jwt(value: Any) -> JwtIdentity | None:
 
 def _privileges(context: Context, node: statement_tree.PrivilegesNode) -> Command:
     grantor, is_revoked = context.session.user, node.verb == "revoke"
-    if not node.kind and node.names and not _PERMISSIONS.keys() >= set(node.names):
+    # A role of that name goes before a permission of the nodes.
+    known = _PERMISSIONS | {
+        p.lower(): p for p in NODE_PERMISSIONS if not node.kind and p.lower() not in context.catalog.state.roles
+    }
+    if not node.kind and node.names and not known.keys() >= set(node.names):
         if node.verb == "deny":
             raise SQLParseError("Roles can be granted and revoked, not denied")
         return GrantRoles(granted=node.names, roles=node.roles, grantor=grantor, is_revoked=is_revoked)
-    unknown = [name for name in node.names if name not in _PERMISSIONS]
+    unknown = [name for name in node.names if name not in known]
     if unknown:
         raise SQLParseError(f"Unknown privilege type '{unknown[0]}'")
-    permissions = [_PERMISSIONS[name] for name in node.names] or PERMISSIONS
+    permissions = [known[name] for name in node.names] or [*PERMISSIONS]
+    if is_revoked and not node.names and not node.kind:
+        permissions += filter(context.catalog.access.may, NODE_PERMISSIONS)
     objects = [_securable(context, node, name) for name in node.objects] or [Securable()]
     for on in objects:
         for permission in permissions:

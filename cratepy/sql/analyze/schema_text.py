@@ -11,8 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
+from cratepy.functions import registry
 from cratepy.model import partitions
-from cratepy.model.catalog_objects import user_type
+from cratepy.model.catalog_objects import CatalogObject, user_type
 from cratepy.model.expressions import Expression, Literal
 from cratepy.model.names import quoted_name
 from cratepy.model.relations import Item, PartitionColumn
@@ -65,7 +66,9 @@ def _with_full_names(context: Context, text: str) -> str:
         start, parts = cursor.start, parse_qualified_name(cursor)
         is_type = previous in ("::", "as") and parts[-1] not in TYPE_NAMES
         kind = context.catalog.user_type(parts) if is_type else None
-        found = None if kind is None else user_type(kind)
+        found: CatalogObject | None = None if kind is None else user_type(kind)
+        if cursor.key == "(" and not registry.is_built_in(".".join(parts)):
+            found = next(iter(context.catalog.functions(parts)), None)
         if found is not None:
             pieces += [text[place:start], found.sql_name]
             place = start + len(cursor.snippet(start, cursor.index))

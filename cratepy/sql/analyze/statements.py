@@ -168,4 +168,5 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     tag: str
     is_cacheable: bool = True
     reads_catalog: bool = False
+    calls_user_functions: bool = False
     notices: tuple[str, ...] = ()

@@ -18,7 +18,7 @@ from cratepy.errors import (
 from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.commands import CreateTable
 from cratepy.model.expressions import Column
-from cratepy.model.names import RelationName, check_column_name, check_relation_name
+from cratepy.model.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.plan import CommandPlan, InsertPlan
 from cratepy.model.relations import output_columns
 from cratepy.model.routing import routing_shards_of
@@ -57,10 +57,10 @@ _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
 _NO_KEY: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb", "composite"})
 
 
-def create_table(context: Context, node: statement_tree.CreateTableNode) -> CommandPlan:
+def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_blob: bool = False) -> CommandPlan:
     """The command of a CREATE TABLE."""
     name = context.catalog.new_relation(node.name)
-    check_relation_name(name)
+    check_relation_name(RelationName(DEFAULT_SCHEMA, name.name) if is_blob else name)
     if node.like is not None:
         made = like_definition(context, node.like, name, frozenset(node.like_parts))
         return _created(context, made, node)

@@ -11,10 +11,12 @@ from collections.abc import Callable
 
 from cratepy.errors import ColumnUnknown, RoleUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
+from cratepy.model.catalog_objects import ForeignTable
 from cratepy.model.expressions import Column, Expression
-from cratepy.model.names import SUPERUSER
+from cratepy.model.names import BLOB_SCHEMA, SUPERUSER, quoted_name
 from cratepy.model.relations import (
     Apply,
+    Filter,
     Item,
     Join,
     OutputColumn,
@@ -24,6 +26,7 @@ from cratepy.model.relations import (
     Relation,
     TableFunction,
     Values,
+    output_columns,
 )
 from cratepy.model.schema import TableDefinition, ViewDefinition
 from cratepy.model.table_blocks import check_blocks
@@ -34,6 +37,8 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.composed import balanced
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, compare
+from cratepy.sql.analyze.files import FILE_FUNCTIONS, file_scan
+from cratepy.sql.analyze.foreign import foreign_scan
 from cratepy.sql.analyze.lateral import column_names, lateral_function
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.scope import DerivedSource, Scope, Source, TableSource, WithBinding
@@ -132,6 +137,12 @@ def _named(context: Context, table: tree.TableName, scope: Scope) -> Source:
     found = built_in_views().get(found.name, found)
     alias = table.alias if table.alias is not None else found.name.name
     schema = None if table.alias is not None else found.name.schema
+    if isinstance(found, ForeignTable):
+        scan = foreign_scan(context, found)
+        return _from_columns(scan, output_columns(scan), alias, schema, table.columns)
+    if context.catalog.hides_parts(found):
+        listed = f"SELECT digest, last_modified FROM {quoted_name(BLOB_SCHEMA, found.name.name)} WHERE part = ''"
+        found = ViewDefinition(found.name, 0, listed, SUPERUSER)
     if isinstance(found, ViewDefinition):
         return _view(context, table, found, alias, schema)
     if isinstance(found, TableDefinition):
@@ -159,6 +170,7 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
         raise RoleUnknown(f"The owner '{view.owner}' of view '{view.name}' does not exist any more")
     # Its relations are read by the rights of its owner.
     context.catalog = CatalogView(outside.state, view.search_path or outside.search_path, view.owner)
+    context.catalog.sees_blob_parts = view.name.schema == BLOB_SCHEMA
     context.view_depth += 1
     try:
         result = analyze_query(context, parsed.tree, parent=None, with_names={})
@@ -225,6 +237,9 @@ def _derived(context: Context, table: tree.DerivedTable, scope: Scope) -> Source
 def _function(context: Context, table: tree.FunctionTable, scope: Scope) -> Source:
     """A table function, or a scalar as a table of one row and one column."""
     call = table.call
+    if isinstance(call, tree.Function) and call.name[-1] in FILE_FUNCTIONS and not table.with_ordinality:
+        scan = file_scan(context, call)
+        return _from_columns(scan, output_columns(scan), table.alias or call.name[-1], None, table.columns)
     around = Scope(parent=scope.parent, with_names=scope.with_names)
     a = ExpressionAnalyzer(context, around, place="a function in FROM")
     if not isinstance(call, tree.Function) or not registry.is_table_function(".".join(call.name)):
@@ -315,7 +330,6 @@ def _join_with_subqueries(
     kind: str, left: Relation, right: Relation, on: Expression, applies: list[PendingApply]
 ) -> Relation:
     """A subquery of a join condition belongs to the side it names columns of; of an inner join to both."""
-    from cratepy.model.relations import Filter, output_columns  # only for this rare form
 
     right_ids = {column.id for column in output_columns(right)}
     left_ids = {column.id for column in output_columns(left)}

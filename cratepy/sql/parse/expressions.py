@@ -24,7 +24,7 @@ from cratepy.sql.parse.words import FUNCTION_WORDS
 _COMPARISONS: Final = {
     "=": "=", "<>": "<>", "!=": "<>", "<": "<", "<=": "<=", ">": ">", ">=": ">=", "~": "~", "~*": "~*", "!~": "!~",
     "!~*": "!~*", "<<": "<<", "~~": "like", "~~*": "ilike", "!~~": "not like", "!~~*": "not ilike", "@>": "@>", "<@": "<@",
-    ">>": ">>", "&<": "&<", "&>": "&>", "-|-": "-|-",
+    ">>": ">>", "&<": "&<", "&>": "&>", "-|-": "-|-", "=>": "=>",
 }  # fmt: skip
 _PREDICATE_WORDS: Final = frozenset(
     {"is", "in", "between", "like", "ilike", "not", "operator", "isnull", "notnull", "collate"}

@@ -327,16 +327,6 @@ class NoOperation(msgspec.Struct, frozen=True):
     notice: str | None = None
 
 
-class MissingObject(msgspec.Struct, frozen=True, kw_only=True):
-    """DROP or ALTER (``tag``) of an object of a kind this server has none of; ``types`` are a function's."""
-
-    kind: str
-    name: tuple[str, ...]
-    tag: str
-    types: tuple[TypeName, ...] = ()
-    if_exists: bool = False
-
-
 class CreateRoleNode(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     is_user: bool
@@ -533,6 +523,40 @@ class AddLabelNode(msgspec.Struct, frozen=True, kw_only=True):
     is_before: bool
 
 
+class FunctionNode(msgspec.Struct, frozen=True, kw_only=True):
+    """CREATE FUNCTION or AGGREGATE; without a ``result`` DROP. ``is_optional`` is OR REPLACE, or IF EXISTS."""
+
+    name: tuple[str, ...]
+    parameters: tuple[TypeName, ...]
+    is_aggregate: bool
+    is_optional: bool
+    result: TypeName | None = None
+    language: str = ""
+    source: str = ""
+
+
+class ForeignNode(msgspec.Struct, frozen=True, kw_only=True):
+    """``action`` is ``create``, ``alter``, ``drop`` or ``import``; ``kind`` ``server``, ``user mapping``, ``foreign table`` or ``foreign schema``.
+
+    ``names`` are those of the objects; of an import the remote schema, the local one and the tables. ``is_optional`` is IF [NOT] EXISTS, or LIMIT TO.
+    """
+
+    action: str
+    kind: str
+    names: tuple[tuple[str, ...], ...]
+    is_optional: bool = False
+    #: Of a server its wrapper.
+    server: str = ""
+    columns: tuple[tuple[str, TypeName], ...] = ()
+    #: ``add``, ``set`` or ``drop``; name; value.
+    options: tuple[tuple[str, str, str], ...] = ()
+    cascade: bool = False
+
+
+class CreateBlobTableNode(msgspec.Struct, frozen=True):
+    table: CreateTableNode
+
+
 ReplicationStatement = (
     PublicationNode | CreateSubscriptionNode | AlterSubscriptionNode | DropReplicationNode | ReadPublicationNode
 )
@@ -566,7 +590,9 @@ Statement = (
     | CloseStatement
     | ExplainStatement
     | NoOperation
-    | MissingObject
+    | FunctionNode
+    | ForeignNode
+    | CreateBlobTableNode
     | CreateRoleNode
     | AlterRoleNode
     | DropRoleNode

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.model.names import quoted_name
+from cratepy.model.names import BLOB_SCHEMA, quoted_name
 from cratepy.model.temporary import PG_TEMP
 from cratepy.sql.parse import statement_tree
 from cratepy.sql.parse.alter_tables import parse_alter_table
@@ -15,7 +17,7 @@ from cratepy.sql.parse.changes import parse_delete, parse_insert, parse_merge, p
 from cratepy.sql.parse.columns import parse_like, parse_settings, parse_table_elements, parse_tables
 from cratepy.sql.parse.copies import parse_copy
 from cratepy.sql.parse.expressions import parse_list, parse_value
-from cratepy.sql.parse.missing import parse_missing
+from cratepy.sql.parse.foreign import parse_foreign, parse_import
 from cratepy.sql.parse.postgres_statements import parse_comment, parse_execute, parse_needless, parse_prepare
 from cratepy.sql.parse.publications import (
     parse_alter_replication,
@@ -52,6 +54,7 @@ from cratepy.sql.parse.snapshots import (
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import Cursor
 from cratepy.sql.parse.tree import Node
+from cratepy.sql.parse.user_functions import parse_function
 from cratepy.sql.parse.user_types import parse_alter_type, parse_create_type
 
 
@@ -101,6 +104,12 @@ def _create(cursor: Cursor) -> Statement:
         return statement_tree.CreateSchemaNode(name=parse_qualified_name(cursor), if_not_exists=if_not_exists)
     if not or_replace and cursor.take("sequence"):
         return parse_create_sequence(cursor)
+    if cursor.key in ("function", "aggregate"):
+        return parse_function(cursor, is_drop=False, or_replace=or_replace)
+    if not or_replace and (foreign := parse_foreign(cursor, "create")):
+        return foreign
+    if not or_replace and cursor.take_words("blob", "table"):
+        return _create_blob_table(cursor)
     if not or_replace and cursor.take("type"):
         return parse_create_type(cursor)
     if not or_replace and cursor.take("analyzer"):
@@ -116,28 +125,11 @@ def _create(cursor: Cursor) -> Statement:
     return _refused(cursor, start)
 
 
-#: Statements of CrateDB that this server does not have: first words → what to call them.
-_UNSUPPORTED: Final = (
-    ("create", "blob", "table"),
-    ("create", "function"),
-    ("create", "or", "replace", "function"),
-    ("create", "server"),
-    ("create", "foreign", "table"),
-    ("create", "user", "mapping"),
-    ("drop", "user", "mapping"),
-    ("alter", "blob", "table"),
-)
-
-
 def _refused(cursor: Cursor, start: int) -> Statement:
-    """A statement CrateDB has and this server has not, or a syntax error."""
+    """A statement of PostgreSQL that has nothing to do here, or a syntax error."""
     cursor.rewind(start)
     if (needless := parse_needless(cursor)) is not None:
         return needless
-    for words in _UNSUPPORTED:
-        if all((cursor.peek(i) if i else cursor.key) == word for i, word in enumerate(words)):
-            cursor.skip_rest()
-            return statement_tree.CopyOtherNode(f"{' '.join(words).upper()} is not supported")
     cursor.advance()
     raise cursor.error()
 
@@ -195,9 +187,34 @@ def _create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
     )
 
 
+def _create_blob_table(cursor: Cursor) -> Statement:
+    if_not_exists = cursor.take_words("if", "not", "exists")
+    name, shards = _blob_name(parse_qualified_name(cursor)), None
+    if cursor.take_words("clustered", "into"):
+        shards = parse_value(cursor)
+        cursor.expect("shards")
+    settings = parse_settings(cursor) if cursor.take("with") else ()
+    return statement_tree.CreateBlobTableNode(
+        statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, shards=shards, settings=settings)
+    )
+
+
+def _blob_name(parts: tuple[str, ...]) -> tuple[str, ...]:
+    if parts[:-1] not in ((), (BLOB_SCHEMA,)):
+        raise SQLParseError(f'The Schema "{parts[-2]}" isn\'t valid in a [CREATE | ALTER] BLOB TABLE clause')
+    return BLOB_SCHEMA, parts[-1]
+
+
 def _drop(cursor: Cursor) -> Statement:
     start = cursor.index
     cursor.advance()
+    if cursor.key in ("function", "aggregate"):
+        return parse_function(cursor, is_drop=True)
+    if cursor.take_words("blob", "table"):
+        if_exists = cursor.take_words("if", "exists")
+        return statement_tree.DropNode(
+            kind="table", names=(_blob_name(parse_qualified_name(cursor)),), if_exists=if_exists
+        )
     if cursor.take("analyzer"):
         return parse_drop_analyzer(cursor)
     if cursor.take("repository"):
@@ -210,9 +227,7 @@ def _drop(cursor: Cursor) -> Statement:
         cursor.advance()
         return parse_drop_role(cursor)
     if cursor.key not in ("table", "view", "schema", "sequence", "type"):
-        cursor.rewind(start)
-        missing = parse_missing(cursor)
-        return missing if missing is not None else _refused(cursor, start)
+        return parse_foreign(cursor, "drop") or _refused(cursor, start)
     kind = cursor.advance()
     if_exists = cursor.take_words("if", "exists")
     names = [parse_qualified_name(cursor)]
@@ -234,6 +249,11 @@ def _alter(cursor: Cursor) -> Statement:
         return parse_alter_sequence(cursor)
     if cursor.take("type"):
         return parse_alter_type(cursor)
+    if cursor.take_words("blob", "table"):
+        node = parse_alter_table(cursor)
+        if not isinstance(node, statement_tree.AlterTableNode):
+            raise cursor.error()
+        return replace(node, name=_blob_name(node.name))
     if cursor.take("cluster"):
         return parse_alter_cluster(cursor)
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":
@@ -244,9 +264,7 @@ def _alter(cursor: Cursor) -> Statement:
     if cursor.key in ("publication", "subscription"):
         return parse_alter_replication(cursor)
     if not (cursor.take("table") or cursor.take("view")):
-        cursor.rewind(start)
-        missing = parse_missing(cursor)
-        return missing if missing is not None else _refused(cursor, start)
+        return parse_foreign(cursor, "alter") or _refused(cursor, start)
     return parse_alter_table(cursor)
 
 
@@ -311,6 +329,7 @@ _STATEMENTS: Final[dict[str, Callable[[Cursor], Statement]]] = {
     "drop": _drop,
     "alter": _alter,
     "copy": parse_copy,
+    "import": parse_import,
     "refresh": _refresh,
     "optimize": _optimize,
     "explain": _explain,

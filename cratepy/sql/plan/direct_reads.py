@@ -42,7 +42,7 @@ from cratepy.model.types import INTEGER_KINDS
 from cratepy.records import dataclass
 from cratepy.sql.plan.placement import shard_sources
 from cratepy.sql.plan.rules.columns import prune_columns
-from cratepy.sql.plan.volatility import is_volatile
+from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, is_volatile
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
@@ -111,7 +111,7 @@ def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
     pinned = None if table is None else _keys_of(scan, table.definition)
     if pinned is None:
         return None
-    if any(is_volatile(e) or _asks_index(e) for operator in above for e in expressions_of(operator)):
+    if any(calls_any(e, VOLATILE_FUNCTIONS | _INDEX_FUNCTIONS) for operator in above for e in expressions_of(operator)):
         return None
     read = KeyRead(
         table_uuid=scan.table_uuid,

@@ -15,9 +15,11 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.model.expressions import Literal
+from cratepy.model.external import FileTable
 from cratepy.model.relations import (
     Aggregation,
     Apply,
+    ExternalScan,
     Join,
     Limit,
     RecursiveQuery,
@@ -52,6 +54,8 @@ class Estimates:
             case Scan():
                 known = self.table_rows.get(relation.table_uuid)
                 return relation.limit if known is None else known
+            case ExternalScan(origin=origin):
+                return origin.rows if isinstance(origin, FileTable) else None
             case SystemScan():
                 return SYSTEM_TABLE_ROWS
             case Values():

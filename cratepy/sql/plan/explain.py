@@ -18,12 +18,15 @@ from collections.abc import Callable, Sequence
 from typing import TypeGuard, assert_never
 
 from cratepy.model.expressions import Expression
+from cratepy.model.external import ForeignQuery
+from cratepy.model.masking import masked
 from cratepy.model.partitions import partitions_of
 from cratepy.model.plan import Broadcast, Gather, HashPartition, Phase, QueryPlan, direct_leaf
 from cratepy.model.relations import (
     Aggregation,
     Apply,
     ExchangeInput,
+    ExternalScan,
     Filter,
     Join,
     KeyRead,
@@ -136,10 +139,14 @@ def _names(columns: Sequence[OutputColumn | ScanColumn]) -> str:
 
 def _scan_text(scan: Scan | SystemScan) -> str:
     condition = _condition_text(scan)
-    limit = f" | limit {scan.limit}" if isinstance(scan, Scan) and scan.limit is not None else ""
+    limit = f" | limit {scan.limit}" if isinstance(scan, Scan | ExternalScan) and scan.limit is not None else ""
     if isinstance(scan, Scan) and scan.best is not None:
         ties = " with ties" if scan.best.with_ties else ""
         limit = f" | best {expression_text(scan.best.count)}{ties} by _score"
+    if isinstance(scan, ExternalScan):
+        if isinstance(scan.origin, ForeignQuery):
+            return f"ForeignCollect[{scan.table} | [{_names(scan.columns)}] | {condition} | {scan.origin.sql}]"
+        return f"FileCollect[{masked(', '.join(scan.origin.uris))} | [{_names(scan.columns)}] | {condition}{limit}]"
     return f"Collect[{scan.table} | [{_names(scan.columns)}] | {condition}{limit}]"
 
 

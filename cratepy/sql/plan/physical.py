@@ -30,6 +30,7 @@ from cratepy.model.relations import (
     Aggregation,
     Apply,
     ExchangeInput,
+    ExternalScan,
     Filter,
     Join,
     KeyRead,
@@ -109,7 +110,7 @@ def distribute(relation: Relation, shop: Workshop) -> Fragment:
             # Without partitions to read there are no rows, wherever they are looked for.
             nodes = tuple(dict.fromkeys(source.node_id for source in sources)) or (shop.handler_id,)
             return Fragment(relation=relation, nodes=nodes, shards=sources, is_row_local=True)
-        case KeyRead() | RowCount():
+        case KeyRead() | RowCount() | ExternalScan():
             return Fragment(relation=relation, nodes=(shop.handler_id,))
         case SystemScan():
             nodes = system_nodes(shop.state, relation.table, shop.handler_id)

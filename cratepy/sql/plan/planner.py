@@ -18,6 +18,8 @@ import msgspec
 from cratepy.errors import NO_MASTER, NoMaster, ShardUnavailable, UnsupportedFeature, VersioningValidation
 from cratepy.functions.partition_filters import names_partitions_only
 from cratepy.model.access_paths import AccessPath, is_open
+from cratepy.model.catalog_objects import ForeignTable
+from cratepy.model.masking import masked
 from cratepy.model.plan import (
     ChainPlan,
     CreateTableAsPlan,
@@ -59,6 +61,7 @@ from cratepy.sql.plan.explain import Note, logical_text, no_note, phases_text, t
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
 from cratepy.sql.plan.physical import plan_query
 from cratepy.sql.plan.rules.constants import Fold
+from cratepy.sql.plan.text import expression_text
 from cratepy.sql.plan.uniqueness import with_unique_columns
 
 
@@ -163,6 +166,11 @@ def plan_readable(
     relation = with_unique_columns(query.relation)
     columns = output_columns(relation)
     optimized = optimize(relation, around.fold, around.settings, around.estimates)
+    if around.state.defined(ForeignTable):
+        from cratepy.sql.plan.foreign import pushed_down
+
+        subqueries = tuple(replace(one, relation=pushed_down(one.relation)) for one in optimized.subqueries)
+        optimized = replace(optimized, relation=pushed_down(optimized.relation), subqueries=subqueries)
     direct: Relation | None = None
     if may_be_direct and not optimized.subqueries:
         direct = _direct(optimized.relation, columns, around, is_for_change=is_for_change)
@@ -258,7 +266,14 @@ def _whole_partitions(statement: AnalyzedDelete, around: Surroundings) -> Scan |
 
 def _explain(statement: AnalyzedExplain, around: Surroundings) -> Planned:
     if isinstance(statement.statement, AnalyzedInsert) and statement.statement.query is None:
-        return _explained_values(statement, statement.statement.plan)
+        insert = statement.statement.plan
+        return _one_step(statement, "INSERT", f"InsertFromValues[{insert.table} | {', '.join(insert.targets)}]")
+    if isinstance(statement.statement, AnalyzedCopyFrom):
+        copy = statement.statement.plan
+        options = ", ".join(f"{name} = {value!r}" for name, value in copy.options.items())
+        return _one_step(
+            statement, "COPY", masked(f"CopyFrom[{copy.table} | {expression_text(copy.uris)} | {options}]")
+        )
     head, query = _explained(statement.statement)
     if statement.is_analyze and head is not None:
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {head.split('[')[0].upper()}")
@@ -285,11 +300,10 @@ _COLUMNS: Final = (OutputColumn(1, "QUERY PLAN", TEXT),)
 _VERBOSE_COLUMNS: Final = (OutputColumn(1, "STEP", TEXT), OutputColumn(2, "QUERY PLAN", TEXT))
 
 
-def _explained_values(statement: AnalyzedExplain, plan: InsertPlan) -> Planned:
-    """INSERT … VALUES has one step: its rows go where their keys say."""
+def _one_step(statement: AnalyzedExplain, kind: str, text: str) -> Planned:
+    """A statement without a query: its rows go where their keys say."""
     if statement.is_analyze:
-        raise UnsupportedFeature("EXPLAIN ANALYZE is not supported for INSERT")
-    text = f"InsertFromValues[{plan.table} | {', '.join(plan.targets)}]"
+        raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {kind}")
     if statement.is_verbose:
         return Planned(ExplainPlan(lines=(("Final logical plan", text),)), _VERBOSE_COLUMNS)
     return Planned(ExplainPlan(lines=((text,),)), _COLUMNS)
@@ -302,13 +316,15 @@ def _explained(statement: AnalyzedStatement) -> tuple[str | None, AnalyzedQuery]
             return None, statement
         case AnalyzedInsert(query=AnalyzedQuery() as query):
             return f"Insert[{statement.plan.table} | {', '.join(statement.plan.targets)}]", query
+        case AnalyzedCopyTo():
+            return f"Copy[{statement.plan.table}]", statement.query
         case AnalyzedUpdate():
             names = ", ".join(item.name for item in statement.assignments)
             return f"Update[{statement.table} | {names}]", statement.find
         case AnalyzedDelete():
             return f"Delete[{statement.table}]", statement.find
         case _:
-            raise UnsupportedFeature("EXPLAIN is supported for queries, INSERT, UPDATE and DELETE only")
+            raise UnsupportedFeature("EXPLAIN is supported for queries, INSERT, UPDATE, DELETE and COPY only")
 
 
 def _rows_note(estimates: Estimates) -> Note:

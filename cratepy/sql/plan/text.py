@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, assert_never
 
+from cratepy.functions.user_functions import USER_FUNCTION, planned_function
 from cratepy.model.expressions import (
     Aggregate,
     Call,
@@ -105,6 +106,8 @@ def _value_text(value: Any) -> str:
 
 def _call_text(call: Call) -> str:
     name, arguments = call.function, call.arguments
+    if name.startswith(USER_FUNCTION):
+        return f"{planned_function(name).name}({expressions_text(arguments)})"
     if not name.startswith("op_"):
         return f"{name}({expressions_text(arguments)})"
     texts = [expression_text(argument) for argument in arguments]

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.functions import registry
+from cratepy.functions.user_functions import USER_FUNCTION
 from cratepy.model.expressions import Call, Expression
 from cratepy.model.relations import Limit, Relation
 from cratepy.sql.plan.walk import expressions_of, nodes, operators
@@ -19,7 +20,14 @@ VOLATILE_FUNCTIONS: Final = frozenset({"random", "gen_random_text_uuid", "gen_ra
 
 def is_volatile(expression: Expression) -> bool:
     """Whether two evaluations may differ within one statement."""
-    return any(isinstance(node, Call) and node.function in VOLATILE_FUNCTIONS for node in nodes(expression))
+    return any(
+        isinstance(node, Call) and (node.function in VOLATILE_FUNCTIONS or node.function.startswith(USER_FUNCTION))
+        for node in nodes(expression)
+    )
+
+
+def calls_any(expression: Expression, functions: frozenset[str]) -> bool:
+    return any(isinstance(node, Call) and node.function in functions for node in nodes(expression))
 
 
 def is_foldable_function(function: str) -> bool:

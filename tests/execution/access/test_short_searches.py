@@ -85,7 +85,7 @@ def on_threads(plan: QueryPlan, shards: list[Shard], *parameters: object) -> lis
     assert best is not None
     opened: Any = {("u", number): shard for number, shard in enumerate(shards)}
     nothing: Any = None
-    sources = LocalSources(node_id="n", shards=opened, system_tables=nothing, view=nothing)
+    sources = LocalSources(node_id="n", shards=opened, engine=None, system_tables=nothing, view=nothing)
     search = begin_best(best, plan.phases[0], context(*parameters), sources, FakeClock())
     assert search is not None
     search.read_quick()

@@ -94,7 +94,7 @@ def begun(
     context = StatementContext(job_id="j", handler_id="n", user="crate", text="", now_ms=0, parameters=parameters)
     opened: Any = {("u", number): shard for number, shard in enumerate(shards)}
     nothing: Any = None
-    sources = LocalSources(node_id="n", shards=opened, system_tables=nothing, view=nothing)
+    sources = LocalSources(node_id="n", shards=opened, engine=None, system_tables=nothing, view=nothing)
     return begin_best(plan, phase, context, sources, FakeClock() if clock is None else clock)
 
 

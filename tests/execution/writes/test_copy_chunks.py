@@ -18,6 +18,8 @@ from hypothesis import strategies as st
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.files import chunks as copy_chunks
+from cratepy.execution.files import header as copy_header
 from cratepy.execution.files.cells import read_texts
 from cratepy.execution.files.chunks import read_chunks
 from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
@@ -25,7 +27,7 @@ from cratepy.execution.files.header import table_names
 from cratepy.execution.files.json_rows import json_memory, parse_json
 from cratepy.execution.files.options import copy_options
 from cratepy.execution.files.sources import find_files
-from cratepy.execution.files import chunks as copy_chunks, header as copy_header
+from cratepy.execution.outside import Outside
 from cratepy.execution.writes.layout import make_layout
 from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, TEXT
 from tests.execution.writes.fakes import column, table
@@ -59,7 +61,7 @@ def changed(data: bytes, changes: list[tuple[int, bytes | int]]) -> bytes:
 def rows_of(path: str, options: dict[str, Any], chunk_bytes: int) -> list[tuple[Any, ...]]:
     """Each row with its line and values, or what is wrong with it or with the file."""
     checked = copy_options(options, None)
-    (file,) = find_files([path], checked)
+    (file,) = find_files([path], checked, Outside())
     found: list[tuple[Any, ...]] = []
     csv, json = CsvMemory(), json_memory(NAMES, LAYOUT, needs_absent=False)
     with patch.object(limits, "COPY_CHUNK_BYTES", chunk_bytes):

@@ -62,7 +62,7 @@ def plan(uris: Any, *, targets: tuple[str, ...] | None = None, summary: bool = F
 
 
 async def copy(cluster: Cluster, *args: Any, **more: Any) -> Any:
-    return await cluster.first.files.copy_from(plan(*args, **more), context())
+    return await cluster.first.writes.copy_from(plan(*args, **more), context())
 
 
 async def summary(cluster: Cluster, *args: Any, **more: Any) -> list[tuple[Any, ...]]:
@@ -306,7 +306,6 @@ def test_unknown_options_are_refused(tmp_path: Path) -> None:
             assert (type(error), error.message) == (SQLParseError, "Setting 'nosuch' is not supported")
             for options in ({"compression": "zip"}, {"delimiter": "||"}, {"skip": -1}, {"header": 3}):
                 assert isinstance(await error_of(copy(cluster, path, **options)), SQLParseError)
-            assert isinstance(await error_of(copy(cluster, path, wait_for_completion=False)), UnsupportedFeature)
 
     trio.run(main)
 
@@ -375,7 +374,7 @@ def test_many_blocks_overlap_and_nothing_is_lost(tmp_path: Path, monkeypatch: py
             path = write(tmp_path, "many.csv", "id,t,d,b\n" + lines)
             assert (await copy(cluster, path)).rowcount == 3_000
             assert len(cluster.rows(("c1",))) == 3_000
-            assert cluster.first.files.progress("job-1") is None
+            assert cluster.first.writes.copy_progress("job-1") is None
 
     trio.run(main)
 

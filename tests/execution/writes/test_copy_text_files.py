@@ -87,7 +87,6 @@ def test_the_same_rows_in_any_dress(tmp_path: Path, name: str, data: str | bytes
         ("nan.json", '{"id":1,"name":NaN}\n{"id":2,"n":NaN}\n', [1], "line 2 of|Cannot cast value `NaN` to type `integer`"),
         ("null.json", 'null\n{"id":2}\nnull\n', [2], "2 of 3 rows|line 1 of|the line is not an object"),
         ("later.json", '{"id":1}\nnull\n', [1], "1 of 2 rows|line 2 of|the line is not an object"),
-        ("pretty.json", '[\n  {\n    "id": 1\n  }\n]\n', [], "an object goes over several lines"),
         ("cut.csv", codecs.BOM_UTF16_LE + PLAIN.encode("utf-16-le")[:-15], [1], "the file ends too early"),
         ("cut.csv.gz", gzip.compress(PLAIN.encode())[:-9], [1, 2], "the file ends too early"),
         ("book.csv", b"PK\x03\x04" + bytes(99), [], "an Excel workbook; unpack it, or save the sheet as CSV"),

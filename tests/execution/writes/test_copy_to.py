@@ -34,7 +34,7 @@ def test_files_are_synced_before_they_get_their_names_and_their_directory_after(
     columns = (OutputColumn(1, "n", BIGINT), OutputColumn(2, "_routing", TEXT))
     query = SimpleNamespace(columns=columns, phases=())
     plan: Any = SimpleNamespace(
-        query=query, names=("n",), is_whole=True, is_gzip=False, partition_columns=0, table=NAME
+        query=query, names=("n",), is_whole=True, compression=None, is_parquet=False, partition_columns=0, table=NAME
     )
     files = _Files(plan, _Shards(ClusterState(), table(shards=2), plan), str(tmp_path), job_id="job")
     files.create()

@@ -154,7 +154,7 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
             "UnsupportedFeatureException[match predicate cannot be selected]",
         ),
         ("select 'nosuch'::regclass", "RelationUnknown[Relation 'nosuch' unknown]"),
-        ("create user mapping for x server s", "UnsupportedFeatureException[CREATE USER MAPPING is not supported]"),
+        ("create user mapping for x server s", "RoleUnknownException[Role 'x' does not exist]"),
     ],
 )
 def test_a_wrong_statement_is_refused_with_these_words(text: str, error: str) -> None:

@@ -22,7 +22,7 @@ def copied(text: str) -> AnalyzedCopyTo:
 
 def test_whole_rows_are_objects_of_all_columns() -> None:
     found = copied("copy x to directory '/d'")
-    assert (found.plan.is_whole, found.plan.names, found.plan.is_gzip) == (True, ("a", "b", "o"), False)
+    assert (found.plan.is_whole, found.plan.names, found.plan.compression == "gzip") == (True, ("a", "b", "o"), False)
     assert [column.name for column in found.query.columns] == ["a", "b", "o", "coalesce"]
 
 
@@ -34,7 +34,7 @@ def test_the_last_column_routes(table: str, routing: str) -> None:
 def test_columns_are_arrays_unless_objects_are_asked_for() -> None:
     assert copied("copy x (a, o['k']) to directory '/d'").plan.names is None
     found = copied("copy x (a, o['k']) to directory '/d' with (format = 'JSON_OBJECT', compression = 'gzip')")
-    assert (found.plan.names, found.plan.is_whole, found.plan.is_gzip) == (("a", "o['k']"), False, True)
+    assert (found.plan.names, found.plan.is_whole, found.plan.compression == "gzip") == (("a", "o['k']"), False, True)
 
 
 @pytest.mark.parametrize(
@@ -43,11 +43,9 @@ def test_columns_are_arrays_unless_objects_are_asked_for() -> None:
         ("copy nosuch to directory '/d'", "RelationUnknown[Relation 'nosuch' unknown]"),
         ("copy sys.nodes to directory '/d'", 'OperationOnInaccessibleRelationException[The relation "sys.nodes" doesn\'t support or allow COPY TO operations]'),
         ("copy t (nosuch) to directory '/d'", "ColumnUnknownException[Column nosuch unknown]"),
-        ("copy t to directory '/d' with (format = 'csv')", "SQLParseException[Unsupported setting value: csv. Supported values are: json_array, json_object]"),
+        ("copy t to directory '/d' with (format = 'csv')", "SQLParseException[Unsupported setting value: csv. Supported values are: json_array, json_object, parquet]"),
         ("copy t to directory '/d' with (format = 'json_array')", "UnsupportedFeatureException[Output format not supported without specifying columns.]"),
         ("copy t to directory '/d' with (nosuch = 1)", "SQLParseException[Setting 'nosuch' is not supported]"),
-        ("copy t to directory '/d' with (protocol = 'http')", "UnsupportedFeatureException[Setting 'protocol' of COPY TO is not supported by this server]"),
-        ("copy t to directory '/d' with (wait_for_completion = false)", "UnsupportedFeatureException[COPY TO with wait_for_completion = false is not supported by this server]"),
         ("copy t to '/d'", "UnsupportedFeatureException[Using COPY TO without specifying a DIRECTORY is not supported]"),
         ("copy t (id, o['k']) from '/d'", "ParsingException[line 1:14: mismatched input '[' expecting ')']"),
     ],

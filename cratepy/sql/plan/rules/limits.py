@@ -12,6 +12,7 @@ import msgspec
 
 from cratepy.model.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.relations import (
+    ExternalScan,
     Limit,
     Project,
     Relation,
@@ -67,8 +68,8 @@ def _push_limit(relation: Relation) -> Relation:
             if branches == child.children:
                 return relation
             return msgspec.structs.replace(relation, child=msgspec.structs.replace(child, children=branches))
-        case Scan(filter=None):
-            # A source cannot count the rows that pass a filter before it has tested them.
+        case Scan(filter=None) | ExternalScan():
+            # A shard cannot count the rows that pass a filter before it has tested them.
             wanted = rows_wanted(relation)
             if not isinstance(wanted, Literal) or child.limit is not None:
                 return relation

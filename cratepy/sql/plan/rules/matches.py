@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from cratepy.model.expressions import Column, Expression, SortKey, conjuncts, disjuncts
-from cratepy.model.relations import BestRows, Limit, Relation, Scan, Sort
+from cratepy.model.relations import NEAREST, BestRows, Limit, Relation, Scan, Sort
 from cratepy.sql.plan.rules.limits import rows_wanted
 from cratepy.sql.plan.walk import conjunction, map_relations
 
@@ -65,7 +65,7 @@ def _best(relation: Relation) -> Relation:
     match relation:
         case Limit(child=Sort(child=Scan(best=None, limit=None) as scan, keys=(first, *others)) as sort):
             wanted = rows_wanted(relation)
-            if wanted is None or not _is_by_score(scan, first):
+            if wanted is None or not _is_by_score(scan, first) or any(m.kind == NEAREST for m in scan.matches):
                 return relation
             if _is_answered_by_index(scan):
                 best = BestRows(count=wanted, with_ties=bool(others))

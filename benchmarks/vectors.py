@@ -1,0 +1,48 @@
+"""knn_match over a million vectors: recall and rate by the index, beside comparing all.
+
+The vectors are made up: 64 numbers that depend on 16 hidden ones and some noise, as embeddings fill few of their dimensions.
+"""
+
+from __future__ import annotations
+
+import time
+
+import numpy as np
+import psycopg
+import pyarrow as pa
+import pyarrow.parquet
+
+from benchmarks.common import Claim, cratepy_node
+
+ROWS, LENGTH, QUERIES = 1_000_000, 64, 100
+
+
+def run() -> list[Claim]:
+    chance = np.random.default_rng(1)
+    hidden = chance.normal(size=(ROWS + QUERIES, 16)) @ chance.normal(size=(16, LENGTH))
+    vectors = (hidden + chance.normal(scale=0.5, size=hidden.shape)).astype(np.float32)
+    with cratepy_node() as node, psycopg.connect(node.dsn, autocommit=True) as connection:
+        path = node.data.parent / "vectors.parquet"
+        column = pa.FixedSizeListArray.from_arrays(vectors[:ROWS].ravel(), LENGTH).cast(pa.list_(pa.float32()))
+        pa.parquet.write_table(pa.table({"id": np.arange(ROWS), "v": column}), path)
+        connection.execute(f"CREATE TABLE t (id bigint, v FLOAT_VECTOR({LENGTH})) CLUSTERED INTO 2 SHARDS")
+        connection.execute(f"COPY t FROM '{path}'")
+        began = time.perf_counter()
+        connection.execute("OPTIMIZE TABLE t WITH (max_num_segments = 1)")
+        print(f"indexed in {time.perf_counter() - began:.0f} s")
+
+        def searched() -> tuple[list[set[tuple[int]]], float]:
+            query = "SELECT id FROM t WHERE knn_match(v, %s, 10) ORDER BY _score DESC LIMIT 10"
+            connection.execute(query, [vectors[0].tolist()])
+            began = time.perf_counter()
+            found = [set(connection.execute(query, [target]).fetchall()) for target in vectors[ROWS:].tolist()]
+            return found, QUERIES / (time.perf_counter() - began)
+
+        found, rate = searched()
+        connection.execute("SET closed_access_paths = 'vector_index'")
+        exact, exact_rate = searched()
+    hits = sum(len(one & other) for one, other in zip(found, exact, strict=True))
+    return [
+        Claim("knn_match, recall@10", hits, 10 * QUERIES, "rows", "exact", 0.95, False),
+        Claim("knn_match, rate", rate, exact_rate, "/s", "exact", 5, False),
+    ]

@@ -1,0 +1,106 @@
+"""Brings the rows of files and of other databases to the phase that reads them. Their readers are imported at the first use."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.outside import Outside
+from cratepy.model.external import FileCall, FileTable
+from cratepy.model.plan import StatementContext
+from cratepy.model.relations import ExternalScan, Item
+from cratepy.model.state import ClusterState
+
+if TYPE_CHECKING:
+    from cratepy.execution.foreign import ForeignDatabases
+
+#: Takes a batch; False if no more are wanted.
+Take = Callable[[pa.RecordBatch], Awaitable[bool]]
+
+
+class ExternalData:
+    """One per node."""
+
+    def __init__(self, *, outside: Outside, engine: Engine, state: Callable[[], ClusterState]) -> None:
+        self._state = state
+        self._foreign: ForeignDatabases | None = None
+        self._outside = outside
+        self._engine = engine
+        self._threads = trio.CapacityLimiter(limits.EXTERNAL_THREADS_MAX)
+        #: What was found last, for statements that are compiled again and for the columns of views.
+        self.described: dict[FileCall, FileTable] = {}
+
+    async def describe(self, call: FileCall) -> FileTable:
+        def look() -> FileTable:
+            from cratepy.execution.files.inference import describe
+
+            return describe(call, self._outside)
+
+        found: FileTable = await self._in_thread(look)
+        others = [pair for pair in self.described.items() if pair[0] != call]
+        self.described = dict([*others[-limits.FILE_CALLS_MAX :], (call, found)])
+        return found
+
+    async def read(
+        self, scan: ExternalScan, context: StatementContext, keep: Callable[[pa.RecordBatch], Awaitable[None]]
+    ) -> None:
+        """Give the rows to ``keep``, in their order, until the scan's limit is reached."""
+        passed = 0
+
+        async def take(batch: pa.RecordBatch) -> bool:
+            nonlocal passed
+            await keep(batch)
+            if scan.limit is None:
+                return True
+            passed += (
+                batch.num_rows if scan.filter is None else await self._in_thread(self._passing, scan, batch, context)
+            )
+            return passed < scan.limit
+
+        if isinstance(scan.origin, FileTable):
+            await self._read_files(scan, scan.origin, context, take)
+        else:
+            await (await self.foreign()).read(scan, scan.origin, context, take)
+
+    async def foreign(self) -> ForeignDatabases:
+        module = await self._in_thread(importlib.import_module, "cratepy.execution.foreign")
+        databases: ForeignDatabases = self._foreign or module.ForeignDatabases(self._outside, self._state)
+        self._foreign = databases
+        return databases
+
+    def _passing(self, scan: ExternalScan, batch: pa.RecordBatch, context: StatementContext) -> int:
+        assert scan.filter is not None
+        return self._engine.evaluate((Item(0, "passes", scan.filter),), batch, context).column(0).true_count
+
+    async def _read_files(self, scan: ExternalScan, table: FileTable, context: StatementContext, take: Take) -> None:
+        """Several chunks are parsed while the next is read."""
+        from cratepy.execution.files.scans import FileScan
+
+        files = FileScan(scan, table, context, self._outside)
+        chunks, ahead = files.chunks(), trio.Semaphore(limits.COPY_CHUNKS_AHEAD if scan.limit is None else 1)
+
+        async def parse(found: Any, turn: trio.Event, done: trio.Event) -> None:
+            batch = await self._in_thread(files.batch, *found)
+            await turn.wait()
+            if batch.num_rows and not await take(batch):
+                nursery.cancel_scope.cancel()
+            done.set()
+            ahead.release()
+
+        async with trio.open_nursery() as nursery:
+            last = trio.Event()
+            last.set()
+            await ahead.acquire()
+            while found := await self._in_thread(next, chunks, None):
+                turn, last = last, trio.Event()
+                nursery.start_soon(parse, found, turn, last)
+                await ahead.acquire()
+
+    async def _in_thread(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads, abandon_on_cancel=True)

@@ -1,0 +1,231 @@
+"""Files on web servers and in buckets, opened as local ones are. Everything here waits for the network: it is for threads.
+
+Addresses are CrateDB's: ``s3://[key:secret@][host:port/]bucket/path`` and ``az://account.suffix/container/path``. Credentials come from the
+statement alone, never from the node's environment.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import io
+import re
+import socket
+import ssl
+import string
+from collections.abc import Callable, Iterator, Mapping
+from datetime import timedelta
+from pathlib import Path
+from typing import IO, Any, Final
+from urllib.parse import quote, unquote, urljoin, urlsplit
+
+from cratepy import limits
+from cratepy.errors import BadRequest, CrateError, RemoteFailed
+from cratepy.execution.outside import Outside
+from cratepy.model.masking import masked
+
+BUCKET_SCHEMES: Final = ("s3", "az")
+_WILDCARDS: Final = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*"}
+
+
+class RangeReader(io.RawIOBase):
+    """A file whose pieces ``fetch(start, end)`` brings."""
+
+    def __init__(self, size: int, fetch: Callable[[int, int], bytes]) -> None:
+        self._size, self._fetch, self._position = size, fetch, 0
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = 0) -> int:
+        self._position = max(0, (0, self._position, self._size)[whence] + offset)
+        return self._position
+
+    def readinto(self, buffer: Any) -> int:
+        start, end = self._position, min(self._position + len(buffer), self._size)
+        if end <= start:
+            return 0
+        data = self._fetch(start, end)
+        if len(data) != end - start:
+            raise RemoteFailed("the file has changed while it was read, or its server has broken off")
+        memoryview(buffer)[: len(data)] = data
+        self._position = end
+        return len(data)
+
+
+class _Download(io.RawIOBase):
+    """The body of a response, from its start to its end."""
+
+    def __init__(self, response: http.client.HTTPResponse) -> None:
+        self._response, self._position = response, 0
+
+    def readable(self) -> bool:
+        return True
+
+    def tell(self) -> int:
+        return self._position
+
+    def readinto(self, buffer: Any) -> int:
+        with _told("the download"):
+            count = self._response.readinto(buffer)
+        if not count and self._response.length:
+            raise RemoteFailed(f"the server has broken off {self._response.length} bytes before the end")
+        self._position += count
+        return count
+
+    def close(self) -> None:
+        self._response.close()
+        super().close()
+
+
+class WebFile:
+    """A file at an http or https address. It is read in ranges if the server gives them."""
+
+    def __init__(self, url: str, outside: Outside) -> None:
+        self._url, self._outside = url, outside
+        with _told(url), self._get({"Range": "bytes=0-0"}) as first:
+            size = first.getheader("Content-Range", "").rpartition("/")[2]
+            self._has_ranges = first.status != http.client.OK and size.isdecimal()
+            self._version = first.getheader("ETag")
+            self.size = int(size) if self._has_ranges else first.length or 0
+
+    def open(self) -> IO[bytes]:
+        with _told(self._url):
+            raw = RangeReader(self.size, self._range) if self._has_ranges else _Download(self._get({}))
+        return io.BufferedReader(raw)
+
+    def _range(self, start: int, end: int) -> bytes:
+        with _told(self._url), self._get({"Range": f"bytes={start}-{end - 1}"}) as response:
+            is_same = response.status == http.client.PARTIAL_CONTENT and response.getheader("ETag") == self._version
+            return response.read(end - start) if is_same else b""
+
+    def _get(self, headers: dict[str, str]) -> http.client.HTTPResponse:
+        url = self._url
+        for _ in range(limits.REDIRECTS_MAX + 1):
+            response = self._request(url, headers)
+            if response.status in (200, 206, 416):  # The last is said of the first byte of an empty file.
+                return response
+            response.close()
+            if response.status not in (301, 302, 303, 307, 308):
+                raise RemoteFailed(f"{masked(self._url)}: the server answers {response.status} {response.reason}")
+            url = urljoin(url, response.getheader("Location", ""))
+        raise RemoteFailed(f"{masked(self._url)}: more than {limits.REDIRECTS_MAX} redirects")
+
+    def _request(self, url: str, headers: dict[str, str]) -> http.client.HTTPResponse:
+        parts = urlsplit(url)
+        if parts.scheme not in ("http", "https") or not parts.hostname:
+            raise BadRequest(f"{masked(url)} is no http or https address")
+        if parts.username:
+            login = base64.b64encode(unquote(f"{parts.username}:{parts.password or ''}").encode()).decode()
+            headers = {**headers, "Authorization": f"Basic {login}"}
+        port = parts.port or (443 if parts.scheme == "https" else 80)
+        plain = _connected(self._outside.file_server(parts.hostname), port)
+        connection = http.client.HTTPConnection(parts.hostname, port)
+        is_secure = parts.scheme == "https"
+        connection.sock = (
+            ssl.create_default_context().wrap_socket(plain, server_hostname=parts.hostname) if is_secure else plain
+        )
+        # The response keeps the socket open for as long as it is.
+        with connection.sock:
+            target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe=string.punctuation)
+            fixed = {"Host": parts.netloc.rpartition("@")[2], "Connection": "close", "User-Agent": "cratepy"}
+            connection.request("GET", target, headers=fixed | headers)
+            return connection.getresponse()
+
+
+def _connected(addresses: list[str], port: int) -> socket.socket:
+    for address in addresses[:-1]:
+        with contextlib.suppress(OSError):  # The error of the last one is told.
+            return socket.create_connection((address, port), limits.REMOTE_TIMEOUT_S)
+    return socket.create_connection((addresses[-1], port), limits.REMOTE_TIMEOUT_S)
+
+
+class Bucket:
+    """The bucket that an address names; ``path`` is the rest of that address."""
+
+    def __init__(self, uri: str, settings: Mapping[str, str], outside: Outside) -> None:
+        from obstore.store import AzureStore, S3Store
+
+        scheme, _, rest = uri.partition("://")
+        first, _, self.path = rest.partition("/")
+        login, _, name = first.rpartition("@")
+        endpoint = settings.get("endpoint", "")
+        if ":" in name or scheme == "az":
+            endpoint, (name, _, self.path) = name, self.path.partition("/")
+        self.uri = masked(uri).removesuffix(self.path)
+        region = settings.get("region", "us-east-1")
+        endpoint = endpoint or f"s3.{region}.amazonaws.com"
+        endpoint = endpoint if "://" in endpoint else f"{settings.get('protocol', 'https')}://{endpoint}"
+        address = re.fullmatch(r"https?://([\w.-]+)(?::\d{1,5})?(?:/[\w./-]*)?", endpoint, re.ASCII)
+        if address is None or not re.fullmatch(r"[\w.-]+", name + region, re.ASCII):
+            raise BadRequest(
+                f"Invalid endpoint, region or bucket of an {scheme}:// address; a / in a secret is written %2F"
+            )
+        outside.file_server(address[1])
+        wait = timedelta(seconds=limits.REMOTE_TIMEOUT_S)
+        options: dict[str, Any] = {
+            "endpoint": endpoint,
+            "client_options": {
+                "allow_http": True,
+                "connect_timeout": wait,
+                "timeout": timedelta(seconds=limits.REPOSITORY_REQUEST_S),
+            },
+            "retry_config": {"max_retries": limits.REPOSITORY_RETRIES, "retry_timeout": wait},
+        }
+        key, _, secret = map(unquote, login.partition(":"))
+        if scheme == "s3":
+            given = {
+                "access_key_id": settings.get("access_key", key),
+                "secret_access_key": settings.get("secret_key", secret),
+            }
+            options |= given if all(given.values()) else {"skip_signature": True}
+        else:
+            given = {"account_key": settings.get("key", ""), "sas_key": settings.get("sas_token", "")}
+            options |= {setting: value for setting, value in given.items() if value}
+            options["skip_signature"] = not any(given.values())
+        with _told(self.uri):
+            self._store: Any = (
+                S3Store(name, region=region, **options)
+                if scheme == "s3"
+                else AzureStore(name, account_name=address[1].partition(".")[0], **options)
+            )
+
+    def matches(self) -> Iterator[Mapping[str, Any]]:
+        """The objects that the path names, each with its ``path`` and ``size``."""
+        pattern = "".join(_WILDCARDS.get(part) or re.escape(part) for part in re.split(r"(\*\*/?|\*)", self.path))
+        with _told(self.uri + self.path):
+            if "*" not in self.path:
+                yield self._store.head(self.path)
+                return
+            for page in self._store.list(self.path.partition("*")[0].rpartition("/")[0]):
+                yield from (found for found in page if re.fullmatch(pattern, found["path"]))
+
+    def open(self, found: Mapping[str, Any]) -> IO[bytes]:
+        unchanged = {"if_match": found["e_tag"]} if found["e_tag"] else {}
+
+        def fetch(start: int, end: int) -> bytes:
+            with _told(self.uri + found["path"]):
+                return bytes(self._store.get(found["path"], options={"range": (start, end), **unchanged}).bytes())
+
+        return io.BufferedReader(RangeReader(found["size"], fetch))
+
+    def put(self, file: Path) -> None:
+        """Store the file under its name below the path."""
+        with _told(self.uri + self.path):
+            self._store.put(f"{self.path.rstrip('/')}/{file.name}".lstrip("/"), file)
+
+
+@contextlib.contextmanager
+def _told(what: str) -> Iterator[None]:
+    """The errors of the libraries, which have no common class, without credentials."""
+    try:
+        yield
+    except CrateError:
+        raise
+    except Exception as error:
+        reason = str(error).partition("\n\nDebug source:")[0] or type(error).__name__
+        raise RemoteFailed(masked(f"{what}: {reason[: limits.REPOSITORY_ERROR_CHARACTERS]}")) from None

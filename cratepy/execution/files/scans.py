@@ -1,0 +1,152 @@
+"""Reads files for a query: the parsers of COPY FROM, with a table that exists only in the plan. The first row that cannot be read fails it."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import ColumnUnknown, CrateError
+from cratepy.execution.access.pruning import column_ranges
+from cratepy.execution.batches import batch_of
+from cratepy.execution.files.blocks import ParsedBlock
+from cratepy.execution.files.cells import read_texts
+from cratepy.execution.files.chunks import Chunk, read_chunks
+from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
+from cratepy.execution.files.encodings import as_text
+from cratepy.execution.files.header import HEADER_BYTES
+from cratepy.execution.files.json_rows import json_memory, parse_json
+from cratepy.execution.files.options import CopyOptions, copy_options
+from cratepy.execution.files.parquet_rows import parse_parquet
+from cratepy.execution.files.records import records
+from cratepy.execution.files.sources import SourceFile, find_files
+from cratepy.execution.outside import Outside
+from cratepy.execution.writes.layout import TableLayout, make_layout
+from cratepy.execution.writes.values import column_of_raw_values
+from cratepy.model import compute as pc
+from cratepy.model.arrow import arrow_schema, arrow_type, stored_type
+from cratepy.model.external import FileColumn, FileTable
+from cratepy.model.names import RelationName
+from cratepy.model.plan import StatementContext
+from cratepy.model.relations import ExternalScan, ScanColumn, output_columns
+from cratepy.model.schema import ColumnDefinition, TableDefinition
+
+_SAMPLE_HINT: Final = " (columns and types were inferred from the first rows; say sample_size => -1 for all)"
+
+
+class FileScan:
+    """One scan. :meth:`chunks` is for one thread at a time, :meth:`batch` for several."""
+
+    def __init__(self, scan: ExternalScan, table: FileTable, context: StatementContext, outside: Outside) -> None:
+        self._scan, self._table, self._outside = scan, table, outside
+        self._options = replace(
+            copy_options(table.options, None), missing_words=table.missing_words, bulk_rows=limits.FILE_BATCH_ROWS
+        )
+        self._layout = layout_of(table.columns)
+        self._all = [column.source for column in table.columns]
+        self._wanted = [column.source for column in scan.columns] or self._all[:1]
+        self._ranges = [one for one in column_ranges(scan, context) if one.source not in table.converted]
+        self._csv = CsvMemory()
+
+    def chunks(self) -> Iterator[tuple[SourceFile, Chunk]]:
+        for file in existing_files(self._table.uris, self._options, self._outside):
+            with in_file(file):
+                yield from ((file, chunk) for chunk in read_chunks(file, self._options, self._wanted, self._ranges))
+
+    def batch(self, file: SourceFile, chunk: Chunk) -> pa.RecordBatch:
+        with in_file(file):
+            parsed = self._parsed(chunk)
+            values = dict(zip(parsed.targets, parsed.columns, strict=True))
+            parsed.targets, parsed.absent = tuple(name for name in self._wanted if name in values), {}
+            parsed.columns = [
+                self._with_nulls(name, values[name], is_csv=file.format == "csv") for name in parsed.targets
+            ]
+            read_texts(parsed, self._layout, self._options)
+            arrays = [_array(parsed, column) for column in self._scan.columns]
+            raise_first_error(parsed, _SAMPLE_HINT if self._table.rows is None else "")
+            return batch_of(arrow_schema(output_columns(self._scan)), arrays, parsed.count)
+
+    def _parsed(self, chunk: Chunk) -> ParsedBlock:
+        layout = self._layout
+        if not isinstance(chunk.data, bytes):
+            return parse_parquet(chunk.data, self._wanted, layout, chunk.first_line, unknown="ignored")
+        if chunk.header is None:
+            return parse_json(
+                chunk, self._all, layout, json_memory(self._all, layout, needs_absent=False), unknown="refused"
+            )
+        # A cell without a name that the sample had no value for may have none later.
+        names = [name if layout.find(name) or name in chunk.header.names else "" for name in csv_names(chunk)]
+        wanted = self._wanted if set(names) & set(self._wanted) else self._all
+        return parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown="refused")
+
+    def _with_nulls(self, name: str, values: Any, *, is_csv: bool) -> Any:
+        if not self._options.missing_words:
+            return values
+        words = self._options.null_strings if is_csv else ()
+        words += () if self._layout.column(name).type.kind == "text" else self._options.missing_words
+        if isinstance(values, list):
+            return [None if value in words else value for value in values]
+        return (
+            pc.if_else(pc.is_in(values, pa.array(words, pa.string())), None, values)
+            if pa.types.is_string(values.type)
+            else values
+        )
+
+
+def _array(parsed: ParsedBlock, column: ScanColumn) -> pa.Array:
+    if column.source not in parsed.targets:
+        return pa.nulls(parsed.count, arrow_type(column.type))
+    values: Any = parsed.columns[parsed.targets.index(column.source)]
+    if isinstance(values, list) or values.type != stored_type(column.type):
+        errors: dict[int, CrateError] = {}
+        values = column_of_raw_values(values, column.type, errors)
+        parsed.errors = errors | parsed.errors
+        parsed.failed_columns = dict.fromkeys(errors, column.source) | parsed.failed_columns
+    return values.cast(arrow_type(column.type))
+
+
+def layout_of(columns: Sequence[FileColumn]) -> TableLayout:
+    """The table that the parsers read for."""
+    defined = tuple(ColumnDefinition(oid=oid, name=c.source, type=c.type) for oid, c in enumerate(columns, 1))
+    return make_layout(TableDefinition(name=RelationName("", "file"), uuid="", oid=0, columns=defined))
+
+
+def csv_names(chunk: Chunk) -> list[str]:
+    """The names of the header; columns without one are called by their numbers."""
+    header = chunk.header
+    assert header is not None
+    names = header.names
+    if not names:
+        first = records(as_text(chunk.data[:HEADER_BYTES]), header.delimiter, 1, is_regular=False)
+        names = ("",) * max((len(record.cells) for record in first), default=0)
+    return [name or f"column{number}" + "_" * (f"column{number}" in names) for number, name in enumerate(names, 1)]
+
+
+def existing_files(uris: Sequence[str], options: CopyOptions, outside: Outside) -> list[SourceFile]:
+    files = find_files(uris, options, outside)
+    for file in files:
+        if file.error is not None:
+            raise file.error
+    return files
+
+
+def raise_first_error(parsed: ParsedBlock, hint: str = "") -> None:
+    """``hint`` is for what another type or another column would have mended."""
+    if parsed.errors:
+        row = min(parsed.errors)
+        error = parsed.errors[row]
+        is_of_types = row in parsed.failed_columns or isinstance(error, ColumnUnknown)
+        raise type(error)(f"{parsed.place_of(row)}: {error.message}{hint if is_of_types else ''}")
+
+
+@contextlib.contextmanager
+def in_file(file: SourceFile) -> Iterator[None]:
+    """Errors name the file."""
+    try:
+        yield
+    except CrateError as error:
+        raise type(error)(f"{file.uri}: {error.message}") from error

@@ -1,0 +1,53 @@
+"""Rows of information_schema about servers, user mappings and foreign tables. Passwords are shown to nobody."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import Any, Final
+
+from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.catalog_objects import CatalogObject, ForeignServer, ForeignTable, UserMapping
+from cratepy.model.masking import masked
+from cratepy.model.names import CATALOG_NAME
+
+
+def _row(known: CatalogObject) -> Row:
+    """With the columns of all these tables."""
+    row = dict.fromkeys(
+        ("foreign_server_catalog", "foreign_table_catalog", "foreign_data_wrapper_catalog"), CATALOG_NAME
+    )
+    if isinstance(known, ForeignServer):
+        return row | {
+            "foreign_server_name": known.name.name,
+            "foreign_data_wrapper_name": known.wrapper,
+            "authorization_identifier": known.owner,
+        }
+    assert isinstance(known, ForeignTable | UserMapping)
+    return row | {
+        "foreign_server_name": known.server,
+        "authorization_identifier": known.name.name,
+        "foreign_table_schema": known.name.schema,
+        "foreign_table_name": known.name.name,
+    }
+
+
+def _objects(kind: type[Any], view: SystemView) -> Iterator[Row]:
+    return map(_row, view.state.defined(kind))
+
+
+def _options(kind: type[Any], view: SystemView) -> Iterator[Row]:
+    for known in view.state.defined(kind):
+        for name, value in known.options.items():
+            yield {**_row(known), "option_name": name, "option_value": None if name == "password" else masked(value)}
+
+
+PROVIDERS: Final[Mapping[str, Provider]] = {
+    name + ending: partial(rows, kind)
+    for name, kind in (
+        ("foreign_server", ForeignServer),
+        ("foreign_table", ForeignTable),
+        ("user_mapping", UserMapping),
+    )
+    for ending, rows in (("s", _objects), ("_options", _options))
+}

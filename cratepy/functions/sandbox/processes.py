@@ -1,0 +1,124 @@
+"""Starts, asks and ends the processes of users' functions (:mod:`cratepy.functions.sandbox.worker`). Callers wait: never the event loop."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from cratepy import limits
+from cratepy.errors import ScriptFailed, ScriptStopped
+
+_WORKER: Final = Path(__file__).with_name("worker.py")
+#: Nothing of the node's environment, which may hold secrets. One thread, and an allocator that reserves nothing ahead.
+_ENVIRONMENT: Final = {"PATH": os.defpath, "OMP_NUM_THREADS": "1", "ARROW_DEFAULT_MEMORY_POOL": "system", "TZ": "UTC"}
+
+#: Raises if the answer is not wanted any more.
+Check = Callable[[], None]
+
+
+class _Process:
+    def __init__(self, definition: bytes) -> None:
+        self.definition = definition
+        self.used_until = time.monotonic() + limits.FUNCTION_PROCESS_LIFE_S
+        self._socket, theirs = socket.socketpair()
+        with theirs:
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", _WORKER],
+                stdin=theirs.fileno(),
+                stdout=theirs.fileno(),
+                stderr=subprocess.DEVNULL,
+                env=_ENVIRONMENT,
+            )
+        self._socket.settimeout(limits.FUNCTION_POLL_S)
+
+    @property
+    def is_usable(self) -> bool:
+        return time.monotonic() < self.used_until and self._process.poll() is None
+
+    def ask(self, request: bytes, check: Check) -> bytes:
+        deadline, head = time.monotonic() + limits.FUNCTION_CALL_S, bytearray(4)
+
+        def transfer(move: Callable[[memoryview], int], data: bytes | bytearray) -> None:
+            rest = memoryview(data)
+            while rest:
+                check()
+                if time.monotonic() > deadline:
+                    raise ScriptStopped(
+                        f"it took more than the limit of {limits.FUNCTION_CALL_S:g} s for a batch of rows"
+                    )
+                with contextlib.suppress(TimeoutError):
+                    if not (count := move(rest)):
+                        raise ConnectionResetError
+                    rest = rest[count:]
+
+        transfer(self._socket.send, len(request).to_bytes(4) + request)
+        transfer(self._socket.recv_into, head)
+        if int.from_bytes(head) > limits.FUNCTION_RESULT_BYTES_MAX:
+            raise ScriptStopped(
+                f"it gave more than the limit of {limits.FUNCTION_RESULT_BYTES_MAX} bytes for a batch of rows"
+            )
+        reply = bytearray(int.from_bytes(head))
+        transfer(self._socket.recv_into, reply)
+        if reply == b"-memory":
+            raise ScriptStopped(f"it needs more than the limit of {limits.FUNCTION_MEMORY_BYTES} bytes of memory")
+        if reply[:1] != b"+":
+            raise ScriptFailed(reply[1:1000].decode(errors="replace"))
+        return bytes(memoryview(reply)[1:])
+
+    def end(self) -> None:
+        self._process.kill()
+        self._process.wait()
+        self._socket.close()
+
+
+class Processes:
+    """A process serves one definition, so no function sees the arguments of another."""
+
+    def __init__(self) -> None:
+        self._idle: list[_Process] = []
+        self._lock = threading.Lock()
+        self._places = threading.Semaphore(limits.FUNCTION_PROCESSES_MAX)
+
+    def ask(self, definition: bytes, request: bytes | None, check: Check) -> bytes:
+        """The reply; without a request the function is only compiled. Raises ScriptFailed."""
+        while not self._places.acquire(timeout=limits.FUNCTION_POLL_S):
+            check()
+        process, is_sound = self._take(definition), False
+        try:
+            if process is None:
+                process = _Process(definition)
+                process.ask(definition, check)
+            try:
+                reply = b"" if request is None else process.ask(request, check)
+            except ScriptFailed as error:
+                is_sound = not isinstance(error, ScriptStopped)
+                raise
+            is_sound = True
+            return reply
+        except OSError as error:
+            raise ScriptStopped(f"its process {'has crashed' if process else f'cannot be started: {error}'}") from error
+        finally:
+            self._places.release()
+            if process is not None:
+                self._keep(process) if is_sound else process.end()
+
+    def _take(self, definition: bytes) -> _Process | None:
+        with self._lock:
+            found = next((one for one in reversed(self._idle) if one.definition == definition and one.is_usable), None)
+            self._idle = [one for one in self._idle if one is not found]
+            return found
+
+    def _keep(self, process: _Process) -> None:
+        with self._lock:
+            known = [*self._idle, process]
+            self._idle = kept = [one for one in known if one.is_usable][-limits.FUNCTION_PROCESSES_MAX :]
+        for one in set(known) - set(kept):
+            one.end()

@@ -1,0 +1,138 @@
+"""The program in which one user's function runs. It imports nothing of cratepy.
+
+Messages go over standard input and output: four bytes of length, then the body. The first is the definition, the others are batches of
+arguments. A reply begins with ``+`` before a result or ``-`` before an error. Before the user's code is looked at, the kernel is told to refuse
+every system call that computing does not need (seccomp(2)): no file, socket or process can be opened from then on.
+"""
+
+from __future__ import annotations
+
+import errno
+import importlib
+import json
+import os
+import resource
+import select
+import sys
+import traceback
+from collections.abc import Callable
+from typing import Any, Final
+
+_SYSTEM_CALLS: Final = (
+    "read write close poll ppoll mmap munmap mremap mprotect madvise brk futex sched_yield getrandom clock_gettime gettimeofday "
+    "rt_sigaction rt_sigprocmask rt_sigreturn sigaltstack restart_syscall getpid gettid exit exit_group"
+)
+#: What functions in Python can import: there are no files later.
+_MODULES: Final = (
+    "base64 bisect calendar cmath collections datetime _strptime decimal difflib fractions functools hashlib heapq html ipaddress itertools "
+    "math operator re statistics string struct textwrap unicodedata urllib.parse uuid zlib numpy numpy.ma numpy.fft pyarrow.compute"
+)
+_EACH_ROW: Final = """(f => rows => JSON.stringify(JSON.parse(rows).map(row => f(...row)), function (key, value) {
+    if (this[key] instanceof Date) return this[key].getTime();
+    return typeof value === 'bigint' || (typeof value === 'number' && !isFinite(value)) ? String(value) : value;
+}))"""
+
+Run = Callable[[bytes], bytes]
+
+
+def _confine(definition: dict[str, Any]) -> None:
+    import pyseccomp
+
+    with open("/proc/self/statm") as sizes:
+        mapped = int(sizes.read().split()[0]) * resource.getpagesize()
+    # The bound of CPU time ends a function that loops after its node was killed.
+    bounds = {
+        resource.RLIMIT_AS: mapped + definition["memory"],
+        resource.RLIMIT_CPU: definition["life"],
+        resource.RLIMIT_CORE: 0,
+    }
+    for kind, bound in bounds.items():
+        resource.setrlimit(kind, (bound, bound))
+    os.nice(5)
+    rules = pyseccomp.SyscallFilter(pyseccomp.ERRNO(errno.EPERM))
+    rules.set_attr(pyseccomp.Attr.CTL_TSYNC, 1)
+    for name in _SYSTEM_CALLS.split():
+        rules.add_rule(pyseccomp.ALLOW, name)
+    rules.load()
+
+
+def _javascript(definition: dict[str, Any]) -> Run:
+    import quickjs
+
+    _confine(definition)
+    context, name = quickjs.Context(), definition["name"]
+    context.eval(definition["source"])
+    if context.eval(f"typeof {name}") != "function":
+        raise NameError(f"the source defines no function {name}")
+    each_row = context.eval(f"{_EACH_ROW}({name})")
+    return lambda rows: each_row(rows.decode()).encode()
+
+
+def _python(definition: dict[str, Any]) -> Run:
+    import pyarrow as pa
+
+    modules = {name: importlib.import_module(name) for name in _MODULES.split()}
+    pa.array([0]).cast(pa.float64()).to_numpy()  # Loads what Arrow loads at its first use.
+    _confine(definition)
+    names: dict[str, Any] = {"pa": pa, "pc": modules["pyarrow.compute"], "np": modules["numpy"]}
+    exec(compile(definition["source"], "<source>", "exec"), names)
+    function = names.get(definition["name"])
+    if not callable(function):
+        raise NameError(f"the source defines no function {definition['name']}")
+
+    def run(request: bytes) -> bytes:
+        # The last column has the type of the result, and no values.
+        *arguments, wanted = pa.ipc.open_stream(request).read_next_batch().columns
+        if definition["is_aggregate"]:
+            result = [
+                function(*(part.values for part in group)) if group[0].values else None
+                for group in zip(*arguments, strict=True)
+            ]
+            result = [value.as_py() if isinstance(value, pa.Scalar) else value for value in result]
+        else:
+            result = function(*arguments) if arguments else [function()] * len(wanted)
+        if isinstance(result, str | bytes | dict) or not hasattr(result, "__len__"):
+            raise TypeError(f"a function takes arrays and gives an array or a list, not {type(result).__name__}")
+        if definition["gives_json"]:
+            return json.dumps(result.tolist() if hasattr(result, "tolist") else result, default=str).encode()
+        column = result.combine_chunks() if isinstance(result, pa.ChunkedArray) else pa.array(result)
+        return pa.record_batch({"result": column.cast(wanted.type)}).serialize().to_pybytes()
+
+    return run
+
+
+def _reason(error: BaseException) -> str:
+    if isinstance(error, MemoryError) or "out of memory" in str(error):
+        return "memory"
+    if type(error).__module__ == "_quickjs":
+        return str(error).partition("\n")[0]
+    lines = [line for frame, line in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename == "<source>"]
+    return f"{type(error).__name__}: {error}" + (f", in line {lines[-1]}" if lines else "")
+
+
+def main() -> None:
+    source, sink = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)  # What the function prints goes nowhere.
+    waiting = select.poll()
+    waiting.register(source, select.POLLIN)
+    run: Run | None = None
+    idle_ms = None
+    while waiting.poll(idle_ms) and (request := source.read(int.from_bytes(source.read(4)))):
+        try:
+            if run is None:
+                definition = json.loads(request)
+                run, idle_ms = (
+                    (_python if definition["language"] == "python" else _javascript)(definition),
+                    definition["life"] * 1000,
+                )
+                reply = b"+"
+            else:
+                reply = b"+" + run(request)
+        except Exception as error:
+            reply = b"-" + _reason(error)[:1000].encode(errors="replace")
+        sink.write(len(reply).to_bytes(4) + reply)
+        sink.flush()
+
+
+if __name__ == "__main__":
+    main()

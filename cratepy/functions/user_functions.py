@@ -1,0 +1,42 @@
+"""Users' functions in plans. The name of such a call holds the whole definition, so every node runs the one that the statement was compiled with."""
+
+from __future__ import annotations
+
+import functools
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.functions.signatures import Declaration
+from cratepy.model.arrow import from_arrow, to_arrow
+from cratepy.model.catalog_objects import UserFunction
+from cratepy.model.types import DataType, array_of
+
+USER_FUNCTION: Final = "user function "
+
+
+def planned_name(function: UserFunction) -> str:
+    return USER_FUNCTION + msgspec.json.encode(function).decode()
+
+
+@functools.lru_cache(maxsize=limits.PLAN_CACHE_ENTRIES_MAX)
+def planned_function(name: str) -> UserFunction:
+    return msgspec.json.decode(name.removeprefix(USER_FUNCTION), type=UserFunction)
+
+
+def argument_types(function: UserFunction) -> tuple[DataType, ...]:
+    return tuple(map(array_of, function.parameters)) if function.is_aggregate else function.parameters
+
+
+def user_declaration(name: str) -> Declaration:
+    """It does not count as deterministic, so that nobody calls it ahead, while planning or pruning."""
+    function = planned_function(name)
+
+    def row(*values: Any) -> Any:
+        from cratepy.functions.sandbox.calls import call_function
+
+        arrays = [to_arrow([value], kind) for value, kind in zip(values, argument_types(function), strict=True)]
+        return from_arrow(call_function(function, arrays, 1, lambda: None), function.result)[0]
+
+    return Declaration(name=name, signatures=(), row=row, takes_null=True, is_deterministic=False, is_costly=True)

@@ -1,0 +1,71 @@
+"""``POST /_upload/<table>``: the body is a file, which makes the table or is added to it. Options of ``read_file`` stand in the query."""
+
+from __future__ import annotations
+
+from typing import Final
+from urllib.parse import parse_qsl, unquote
+
+from cratepy.errors import BadRequest
+from cratepy.execution.results import Result
+from cratepy.functions.catalog import name_parts
+from cratepy.model.names import quoted_name
+from cratepy.model.schema import TableDefinition
+from cratepy.protocols.http.requests import Request
+from cratepy.server.nested_statements import run_text
+from cratepy.server.session import Session
+from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyze.shows import type_text
+
+UPLOAD_PATH: Final = "/_upload/"
+
+
+async def upload(session: Session, request: Request) -> Result:
+    """Needs what CREATE TABLE AS or INSERT needs."""
+    if request.method not in ("POST", "PUT") or request.headers.get("content-type", "").startswith("multipart/"):
+        raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
+    services, parts = session.services, name_parts(unquote(request.path.removeprefix(UPLOAD_PATH)))
+    catalog = CatalogView(services.cluster.state, session.settings.search_path, session.user)
+    uri, options = f"upload://{services.clock.new_id()}", dict(parse_qsl(request.query, keep_blank_values=True))
+    types = {name.removeprefix("types."): options.pop(name) for name in list(options) if name.startswith("types.")}
+    services.uploads[uri] = request.body
+    try:
+        if catalog.find(parts) is None:
+            result = await run_text(session, f"CREATE TABLE {quoted_name(*parts)} AS {_query(uri, options, types)}")
+        else:
+            result = await _insert(session, catalog.table(parts, "INSERT"), uri, options, types)
+    finally:
+        del services.uploads[uri]
+    return Result(rowcount=result.rowcount, warnings=result.notices + result.warnings)
+
+
+async def _insert(
+    session: Session, table: TableDefinition, uri: str, options: dict[str, str], types: dict[str, str]
+) -> Result:
+    """Columns are found by name, and read as the types that they have in the table."""
+    from cratepy.execution.files.header import table_names
+
+    described = await session.compile(_query(uri, {"sample_size": "-1", **options}, {}))
+    names = [column.name for column in described.columns or ()]
+    targets = table_names(names, [column.name for column in table.columns])
+    for name, column in zip(names, map(table.column, targets), strict=True):
+        if column is not None:
+            types.setdefault(
+                name, "text" if column.type.kind in ("text", "character") else type_text(column.type, 0, "", {}, {})
+            )
+    into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
+    result = await run_text(session, f"INSERT INTO {into} {_query(uri, options, types)}")
+    await session.services.execution.show_writes([table.uuid])
+    return result
+
+
+def _query(uri: str, options: dict[str, str], types: dict[str, str]) -> str:
+    given = "".join(
+        f", {quoted_name(name)} => {_literal(value)}{'::bigint' * (name == 'sample_size')}"
+        for name, value in options.items()
+    )
+    typed = ", ".join(f"{quoted_name(name)} = {_literal(kind)}" for name, kind in types.items())
+    return f"SELECT * FROM read_file('{uri}'{given}, types => {{{typed}}})"
+
+
+def _literal(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"

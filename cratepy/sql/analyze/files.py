@@ -1,0 +1,82 @@
+"""``read_csv``, ``read_json``, ``read_parquet`` and ``read_file`` in FROM become scans of files."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from cratepy import limits
+from cratepy.errors import SQLParseError
+from cratepy.model.external import FileCall, FilesWanted
+from cratepy.model.names import RelationName
+from cratepy.model.relations import ExternalScan, ScanColumn
+from cratepy.model.types import Field
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.settings import boolean_value, constant
+from cratepy.sql.analyze.storable import check_storable
+from cratepy.sql.analyze.typing import data_type
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.tokens import END, cursors
+from cratepy.sql.parse.typenames import parse_type
+
+#: Name → format; None is what the files show.
+FILE_FUNCTIONS: Final = {"read_csv": "csv", "read_json": "json", "read_parquet": "parquet", "read_file": None}
+
+
+def file_scan(context: Context, node: tree.Function) -> ExternalScan:
+    """Raises FilesWanted until the session has looked at the files."""
+    call = _call(context, node)
+    # What a client has just sent is its own.
+    if not all(uri.startswith("upload://") for uri in call.uris):
+        context.catalog.access.require("FILES")
+    table = context.session.files.get(call)
+    if table is None:
+        wanted = FilesWanted(f"{node.name[-1]} cannot be used here")
+        wanted.call = call
+        raise wanted
+    context.is_cacheable = False
+    context.notices += table.notices
+    columns = tuple(ScanColumn(context.next_id(), c.name, c.type, c.source) for c in table.columns)
+    return ExternalScan(table=RelationName("", node.name[-1]), columns=columns, origin=table)
+
+
+def _call(context: Context, node: tree.Function) -> FileCall:
+    name = node.name[-1]
+    is_written = node.arguments and not isinstance(node.arguments[0], tree.ParameterWord)
+    given = constant(context, node.arguments[0]) if is_written else None
+    uris: list[Any] = given if isinstance(given, list) and given else [given]
+    if not all(isinstance(uri, str) for uri in uris):
+        raise SQLParseError(f"The first argument of {name} is a path or address, or an array of them, and no parameter")
+    options: dict[str, Any] = {"format": FILE_FUNCTIONS[name]}
+    for argument in node.arguments[1:]:
+        match argument:
+            case tree.Binary("=>" | "=", tree.Name((option,)), value):
+                options[option] = constant(context, value)
+            case _:
+                raise SQLParseError(f"Options of {name} have names, as in delimiter => ';'")
+    types = _types(context, options.pop("types", {}))
+    sample = options.pop("sample_size", -1 if context.stores_rows else limits.FILE_SAMPLE_ROWS)
+    if type(sample) is not int or (sample < 1 and sample != -1):
+        raise SQLParseError(f"sample_size is a number of rows, or -1 for all, not {sample}")
+    for option, setting in options.items():
+        if isinstance(setting, dict | list):
+            raise SQLParseError(f"Invalid value for argument '{option}': {setting}")
+    return FileCall(
+        uris=tuple(uris),
+        normalizes_names=boolean_value(options.pop("normalize_names", False)),
+        options=tuple((option, setting) for option, setting in options.items() if setting is not None),
+        types=types,
+        sample_rows=None if sample == -1 else sample,
+    )
+
+
+def _types(context: Context, given: Any) -> tuple[Field, ...]:
+    if not isinstance(given, dict) or not all(isinstance(text, str) and cursors(text) for text in given.values()):
+        raise SQLParseError("types is an object of columns and their types, as in types => {zip = 'text'}")
+    fields = []
+    for name, text in given.items():
+        cursor = cursors(text)[0]
+        fields.append(Field(name, data_type(context, parse_type(cursor))))
+        if cursor.key != END:
+            raise cursor.error()
+        check_storable(fields[-1].type)
+    return tuple(fields)

@@ -1,0 +1,104 @@
+"""CREATE and DROP FUNCTION, and the calls of such functions. A built-in function of the same name goes first, unless a schema is named."""
+
+from __future__ import annotations
+
+import textwrap
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.errors import FunctionUnknown, SQLParseError, UnsupportedFeature, UserFunctionUnknown
+from cratepy.functions.signatures import Signature, bind
+from cratepy.functions.user_functions import argument_types, planned_name
+from cratepy.model.catalog_objects import UserFunction
+from cratepy.model.commands import Command, DropObjects, PutObjects
+from cratepy.model.expressions import Call, Expression
+from cratepy.model.names import check_relation_name
+from cratepy.model.types import ANY_JSON, UNDEFINED, DataType
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.naming import printed
+from cratepy.sql.analyze.typing import cast_to, data_type
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.statement_tree import FunctionNode
+
+if TYPE_CHECKING:
+    from cratepy.sql.analyze.expressions import ExpressionAnalyzer
+
+#: Who may write to a table need not be allowed to call the functions in its definition.
+_STORED_PLACES: Final = frozenset({"DEFAULT", "CHECK", "a generated column"})
+
+
+def define_function(context: Context, node: FunctionNode) -> Command:
+    parameters = tuple(data_type(context, written) for written in node.parameters)
+    if node.result is None:
+        return _drop(context, node, parameters)
+    name = context.catalog.new_relation(node.name)
+    if name.schema != "pg_catalog":
+        check_relation_name(name)
+    if node.language not in ("javascript", "python"):
+        raise SQLParseError(f"'{node.language}' is not a valid UDF language: javascript and python are")
+    if node.language == "python":
+        context.catalog.access.require("PYTHON")
+    if len(node.source) > limits.FUNCTION_SOURCE_CHARS_MAX:
+        raise SQLParseError(f"The source of a function has at most {limits.FUNCTION_SOURCE_CHARS_MAX} characters")
+    if node.is_aggregate and not parameters:
+        raise SQLParseError("An aggregate needs a parameter")
+    function = UserFunction(
+        name=name,
+        parameters=parameters,
+        result=data_type(context, node.result),
+        language=node.language,
+        source=textwrap.dedent(node.source) if node.language == "python" else node.source,
+        is_aggregate=node.is_aggregate,
+    )
+    for known in context.catalog.functions((name.schema, name.name)):
+        if known.is_aggregate != function.is_aggregate or (
+            known.key == function.key and known.result != function.result and _is_stored(context, known)
+        ):
+            raise SQLParseError(f"The {known.key} is of another kind or has another result; drop it first")
+    return PutObjects(objects=(function,), if_exists="replace" if node.is_optional else "fail")
+
+
+def _is_stored(context: Context, function: UserFunction) -> bool:
+    tables = context.catalog.state.tables.values()
+    return any(
+        function.sql_name in (c.generated_sql or c.default_sql or "")
+        for table in tables
+        for c in table.definition.columns
+    )
+
+
+def _drop(context: Context, node: FunctionNode, parameters: tuple[DataType, ...]) -> Command:
+    names = [kind.name for kind in parameters]
+    found = [
+        known for known in context.catalog.functions(node.name) if [kind.name for kind in known.parameters] == names
+    ]
+    name = found[0].name if found else context.catalog.new_name(node.name)
+    context.catalog.access.require("DDL", name.schema)
+    if not found and not node.is_optional:
+        raise UserFunctionUnknown(f"Cannot resolve user defined function: '{name}({', '.join(names)})'")
+    return DropObjects(objects=tuple(found))
+
+
+def user_call(a: ExpressionAnalyzer, node: tree.Function, overloads: list[UserFunction]) -> Expression:
+    """An aggregate is a function of the ``array_agg`` of each argument."""
+    if a.place not in _STORED_PLACES or a.context.is_defining:
+        a.context.catalog.access.require("DQL", overloads[0].name.schema)
+    if overloads[0].is_aggregate and not (node.is_distinct and len(node.arguments) > 1):
+        arguments = [a.analyze(replace(node, name=("array_agg",), arguments=(one,))) for one in node.arguments]
+    elif node.over or node.filter or node.is_distinct or node.order_by:
+        raise UnsupportedFeature(f"{printed(node)} takes no DISTINCT, ORDER BY, FILTER or OVER")
+    else:
+        arguments = [a.analyze(one) for one in node.arguments]
+    types = [UNDEFINED if one.type == ANY_JSON else one.type for one in arguments]
+    candidates = [Signature(argument_types(one), one.result) for one in overloads]
+    chosen = bind(candidates, types)
+    if chosen is None:
+        raise a.unknown_function(FunctionUnknown(", ".join(map(str, candidates))), types, node)
+    function = next(
+        one for one, signature in zip(overloads, candidates, strict=True) if bind([signature], types) == chosen
+    )
+    a.context.calls_user_functions = True
+    pairs = zip(arguments, argument_types(function), strict=True)
+    return Call(planned_name(function), tuple(cast_to(a.context, one, kind) for one, kind in pairs), function.result)

@@ -1,0 +1,1 @@
+"""Statements in the SQL of other databases, translated into ours."""

@@ -1,0 +1,112 @@
+"""What sqlglot does not write for PostgreSQL, or what would mean something else here: each as an expression of ours."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from sqlglot import exp, parse_one
+
+from cratepy.functions.registry import is_aggregate
+
+#: ``:name`` is the argument that sqlglot calls so. A call with further arguments is left as it is.
+_TEMPLATES: Final[dict[type, str]] = {
+    exp.ApproxDistinct: "hyperloglog_distinct(:this)",
+    exp.ApproxQuantile: "percentile(:this, :quantile)",
+    exp.TimeToUnix: "extract(epoch FROM :this)",
+    exp.UnixToTime: "CAST(CAST((:this) AS double) AS timestamptz)",
+    exp.CountIf: "count(CASE WHEN :this THEN 1 END)",
+    exp.Year: "extract(year FROM :this)",
+    exp.Quarter: "extract(quarter FROM :this)",
+    exp.Month: "extract(month FROM :this)",
+    exp.Day: "extract(day FROM :this)",
+    exp.DayOfMonth: "extract(day FROM :this)",
+    exp.DayOfYear: "extract(doy FROM :this)",
+    exp.Hour: "extract(hour FROM :this)",
+    exp.Minute: "extract(minute FROM :this)",
+    exp.Second: "extract(second FROM :this)",
+    exp.Date: "CAST(:this AS date)",
+    exp.TsOrDsToTimestamp: "CAST(:this AS timestamp)",
+    exp.Contains: "(strpos(:this, :expression) > 0)",
+    exp.EndsWith: "(right(:this, length(:expression)) = :expression)",
+    exp.Split: "string_to_array(:this, :expression)",
+    exp.IntDiv: "CAST((:this) / (:expression) AS bigint)",
+    exp.ArraySize: "cardinality(:this)",
+}
+#: Functions that have another name here than sqlglot gives them.
+_NAMES: Final[dict[type, str]] = {
+    exp.Median: "median",
+    exp.ArgMax: "max_by",
+    exp.ArgMin: "min_by",
+    exp.Variance: "var_samp",
+    exp.Stddev: "stddev_samp",
+}
+#: Where LIKE does not mind capitals.
+_LIKE_IN_ANY_CASE: Final = ("mysql", "sqlite", "tsql")
+#: Where a cast to a whole number cuts the fraction off, as here; the others round.
+_CUTTING_CASTS: Final = (
+    "sqlite",
+    "clickhouse",
+    "tsql",
+    "spark",
+    "hive",
+    "databricks",
+    "teradata",
+    "doris",
+    "starrocks",
+)
+#: Where a pattern has to match the whole text, as here.
+_WHOLE_MATCHES: Final = ("snowflake",)
+
+
+def rewritten(tree: exp.Expr, dialect: str) -> exp.Expr:
+    """The tree, changed in place from its leaves up."""
+    for node in reversed(list(tree.walk())):
+        if (new := _ours(node, dialect)) is not None:
+            node.replace(new)
+    return tree
+
+
+def _ours(node: Any, dialect: str) -> exp.Expr | None:
+    given = {name: value for name, value in node.args.items() if isinstance(value, exp.Expr)}
+    template = _TEMPLATES.get(type(node))
+    if template and all(f":{name}" in template for name in given) and not node.expressions:
+        return _filled(template, **given)
+    if type(node) in _NAMES:
+        return _call(_NAMES[type(node)], *given.values())
+    match node:
+        case exp.Like() if dialect in _LIKE_IN_ANY_CASE:
+            return exp.ILike(**node.args)
+        case exp.RegexpLike() if dialect not in _WHOLE_MATCHES and "flag" not in given:
+            return _filled("(regexp_instr(:this, :expression) > 0)", **given)
+        case exp.DateDiff() if node.text("unit").lower() in ("", "day"):
+            seconds = "extract(epoch FROM CAST(:this AS date)) - extract(epoch FROM CAST(:expression AS date))"
+            return _filled(f"CAST(({seconds}) / 86400 AS bigint)", **given)
+        case exp.TryCast():
+            return exp.Var(this="TRY_" + exp.Cast(this=node.this, to=node.to).sql("postgres", comments=False))
+        case exp.Cast() if node.to.is_type(*exp.DataType.INTEGER_TYPES) and dialect not in _CUTTING_CASTS:
+            return exp.Cast(this=_call("_rounded", node.this), to=node.to)
+        case exp.Count() if not given:
+            return exp.Count(this=exp.Star())
+        case exp.Select() if (group := node.args.get("group")) and group.args.get("all") and not group.expressions:
+            places = [
+                n
+                for n, item in enumerate(node.selects, 1)
+                if not item.find(exp.AggFunc, exp.Window) and not _is_ours(item)
+            ]
+            node.set("group", exp.Group(expressions=list(map(exp.Literal.number, places))) if places else None)
+    return None
+
+
+def _is_ours(item: exp.Expr) -> bool:
+    """Whether it calls an aggregate that sqlglot does not know as one."""
+    return any(is_aggregate(call.name.lower()) for call in item.find_all(exp.Anonymous))
+
+
+def _call(name: str, *arguments: exp.Expr) -> exp.Expr:
+    return exp.Anonymous(this=name, expressions=list(arguments))
+
+
+def _filled(template: str, **arguments: exp.Expr) -> exp.Expr:
+    return parse_one(template).transform(
+        lambda part: arguments[part.name].copy() if isinstance(part, exp.Placeholder) else part
+    )

@@ -1,0 +1,95 @@
+"""Reads a text with sqlglot and writes it in our SQL, which is PostgreSQL's but for :mod:`cratepy.sql.dialects.rewrites`.
+
+Queries, changes of rows, CREATE and DROP of tables and views are translated. All else stays as it is, so that SET, REFRESH and COPY work in every dialect.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from typing import Final
+
+from sqlglot import exp
+from sqlglot.dialects.dialect import Dialect
+from sqlglot.errors import ErrorLevel, ParseError, SqlglotError, TokenError
+from sqlglot.tokens import Token, TokenType
+
+from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
+from cratepy.sql.dialects.rewrites import rewritten
+from cratepy.sql.parse.parser import parse
+
+_TRANSLATED: Final = frozenset({"select", "with", "from", "values", "(", "insert", "update", "delete", "merge"})
+_DEFINITION: Final = re.compile(r"(create|drop)\s+(or\s+replace\s+|temp\w*\s+)*(table|view)\b", re.IGNORECASE)
+_EXPLAIN: Final = re.compile(r"explain\s+((analyze|verbose)\s+)?(?!explain|\s|\()", re.IGNORECASE)
+#: How many parts of a statement are tried to find the one that cannot be translated, and how much of it is shown.
+_SUSPECTS_MAX: Final = 100
+_SHOWN_CHARS: Final = 100
+
+
+def translated(text: str, name: str) -> list[tuple[int, str]]:
+    """The statements with their offsets in the text."""
+    dialect = Dialect.get_or_raise(name)
+    try:
+        groups = itertools.groupby(dialect.tokenize(text), lambda token: token.token_type is TokenType.SEMICOLON)
+    except TokenError as error:
+        raise ParsingError(f"Not readable as {name}: {error.__cause__ or error}") from error
+    statements = []
+    runs = [(is_end, list(tokens)) for is_end, tokens in groups]
+    for (is_end, tokens), following in itertools.zip_longest(runs, runs[1:]):
+        if not is_end:
+            start, end = tokens[0].start, following[1][0].start if following else len(text)
+            statements.append((start, _statement(text, tokens, end, name)))
+    return statements
+
+
+def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
+    own = text[tokens[0].start : end]
+    if (explain := _EXPLAIN.match(own)) and (explained := translated(own[explain.end() :], name)):
+        return explain[0] + explained[0][1]
+    if tokens[0].text.lower() not in _TRANSLATED and not _DEFINITION.match(own):
+        return own
+    # Parameters get their numbers before anything is moved or repeated.
+    marks = [token for token in tokens if token.token_type is TokenType.PLACEHOLDER and token.text == "?"]
+    for number, token in enumerate(marks, 1):
+        token.token_type, token.text = TokenType.VAR, f"${number}"
+    try:
+        tree = Dialect.get_or_raise(name).parser().parse(tokens, text)[0]
+        return (
+            own if tree is None or isinstance(tree, exp.Command) else _written(rewritten(tree, name), tokens[0], name)
+        )
+    except ParseError as error:
+        found = error.errors[0] if error.errors else {}
+        word = found.get("highlight") or ""
+        place = f"line {found.get('line') or 1}:{max((found.get('col') or 1) - len(word) + 1, 1)}"
+        raise ParsingError(f"{place}: not readable as {name} at '{word}'") from error
+    except RecursionError as error:
+        raise StatementTooComplex(f"The statement is nested too deeply to be read as {name}") from error
+    except (SqlglotError, AttributeError, LookupError, TypeError, ValueError) as error:
+        # Calls with arguments of a wrong number or kind end in any of these.
+        raise UnsupportedFeature(f"line {tokens[0].line}:1: cannot be translated from {name}: {error}") from error
+
+
+def _written(tree: exp.Expr, first: Token, name: str) -> str:
+    try:
+        text = _sql(tree)
+        parse(text)
+    except (SqlglotError, ParsingError) as error:
+        parts = [part for part in tree.walk() if isinstance(part, exp.Func | exp.Query | exp.Binary)]
+        culprit = next(filter(_is_refused, reversed(parts[:_SUSPECTS_MAX])), tree)
+        place = next((part.meta for part in culprit.dfs() if "line" in part.meta), None)
+        line, column = (place["line"], place["col"] - place["end"] + place["start"]) if place else (first.line, 1)
+        shown = culprit.sql(name)[:_SHOWN_CHARS]
+        raise UnsupportedFeature(f"line {line}:{column}: {shown} cannot be translated from {name}") from error
+    return text
+
+
+def _is_refused(part: exp.Expr) -> bool:
+    try:
+        parse(f"SELECT ({_sql(part)})")
+    except (SqlglotError, ParsingError):
+        return True
+    return False
+
+
+def _sql(tree: exp.Expr) -> str:
+    return tree.sql("postgres", unsupported_level=ErrorLevel.IMMEDIATE, comments=False)

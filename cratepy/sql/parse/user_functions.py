@@ -1,0 +1,40 @@
+"""The grammar of CREATE and DROP FUNCTION and AGGREGATE."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cratepy.sql.parse.queries import parse_qualified_name
+from cratepy.sql.parse.statement_tree import FunctionNode
+from cratepy.sql.parse.tokens import STRING, Cursor
+from cratepy.sql.parse.tree import TypeName
+from cratepy.sql.parse.typenames import parse_type
+
+
+def parse_function(cursor: Cursor, *, is_drop: bool, or_replace: bool = False) -> FunctionNode:
+    is_aggregate = cursor.advance() == "aggregate"
+    is_optional = or_replace or (is_drop and cursor.take_words("if", "exists"))
+    name = parse_qualified_name(cursor)
+    node = FunctionNode(
+        name=name,
+        parameters=cursor.listed(lambda: _parameter(cursor)),
+        is_aggregate=is_aggregate,
+        is_optional=is_optional,
+    )
+    if is_drop:
+        return node
+    cursor.expect("returns")
+    result = parse_type(cursor)
+    source = cursor.string() if cursor.take("as") else None
+    cursor.expect("language")
+    language = cursor.string().lower() if cursor.key == STRING else cursor.any_word()
+    if source is None:
+        cursor.expect("as")
+        source = cursor.string()
+    return replace(node, result=result, language=language, source=source)
+
+
+def _parameter(cursor: Cursor) -> TypeName:
+    """A type, perhaps behind a name."""
+    first = parse_type(cursor)
+    return first if cursor.key in (",", ")") else parse_type(cursor)

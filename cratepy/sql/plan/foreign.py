@@ -1,0 +1,172 @@
+"""Writes the queries that foreign tables are read by: with their filters, groups, orders and limits, as far as these mean the same there.
+
+What may differ stays here: the order of texts, which follows the other side's collation, and the equality of timestamps, which have
+microseconds there. Constants travel as parameters. This module loads all of sqlglot, so it is imported by the first foreign table.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+from sqlglot import exp
+
+from cratepy import limits
+from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, InList, Literal, SortKey, conjuncts
+from cratepy.model.external import ForeignQuery
+from cratepy.model.relations import Aggregation, ExternalScan, Limit, Project, Relation, ScanColumn, Sort, children
+from cratepy.model.types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS
+from cratepy.sql.plan.rules.limits import rows_wanted
+from cratepy.sql.plan.volatility import is_volatile
+from cratepy.sql.plan.walk import conjunction, is_constant, is_passed_on, with_children
+
+_COMPARISONS: Final = {
+    "op_=": exp.EQ,
+    "op_<>": exp.NEQ,
+    "op_<": exp.LT,
+    "op_<=": exp.LTE,
+    "op_>": exp.GT,
+    "op_>=": exp.GTE,
+}
+_AGGREGATES: Final = {"count": exp.Count, "sum": exp.Sum, "avg": exp.Avg, "min": exp.Min, "max": exp.Max}
+_ORDERED: Final = NUMERIC_KINDS - {"byte"} | {"date"}
+_EQUAL: Final = _ORDERED | {"text", "boolean", "uuid"}
+
+
+class _Local(Exception):
+    """The expression has to be computed here."""
+
+
+def pushed_down(relation: Relation) -> Relation:
+    """The relation with the SQL of each foreign scan."""
+    below = _without_projections(relation.child) if isinstance(relation, Limit | Aggregation) else relation
+    keys = below.keys if isinstance(below, Sort) and isinstance(relation, Limit) else ()
+    scan = _without_projections(children(below)[0]) if keys else below
+    if isinstance(scan, ExternalScan) and isinstance(scan.origin, ForeignQuery):
+        with contextlib.suppress(_Local):  # Then the scan alone is pushed down, below.
+            query = _Query(scan, scan.origin)
+            if isinstance(relation, Aggregation):
+                return query.grouped(relation)
+            if isinstance(relation, Limit):
+                query.limit(keys, rows_wanted(relation))
+            return _with_leaf(relation, query.rows())
+    return with_children(relation, [pushed_down(child) for child in children(relation)])
+
+
+def _without_projections(relation: Relation) -> Relation:
+    while isinstance(relation, Project) and all(map(is_passed_on, relation.items)):
+        relation = relation.child
+    return relation
+
+
+def _with_leaf(relation: Relation, leaf: Relation) -> Relation:
+    below = children(relation)
+    return with_children(relation, [_with_leaf(below[0], leaf)]) if below else leaf
+
+
+class _Query:
+    def __init__(self, scan: ExternalScan, origin: ForeignQuery) -> None:
+        self._scan, self._origin = scan, origin
+        self._parameters: list[Expression] = []
+        self._kept: list[Expression] = []
+        self._select = exp.select().from_(exp.table_(origin.table, origin.schema, quoted=True))
+        for condition in conjuncts(scan.filter):
+            before = len(self._parameters)
+            try:
+                self._select = self._select.where(self._sql(condition))
+            except _Local:
+                del self._parameters[before:]
+                self._kept.append(condition)
+
+    def limit(self, keys: Sequence[SortKey], count: Expression | None) -> None:
+        if self._kept or count is None:
+            raise _Local
+        for key in keys:
+            value = self._sql(key.expression, _ORDERED | TIMESTAMP_KINDS if key is keys[-1] else _ORDERED)
+            self._select = self._select.order_by(
+                exp.Ordered(this=value, desc=key.is_descending, nulls_first=key.nulls_first)
+            )
+        self._select = self._select.limit(self._sql(count))
+
+    def rows(self) -> ExternalScan:
+        return self._giving({column: _column(column) for column in self._scan.columns})
+
+    def grouped(self, aggregation: Aggregation) -> ExternalScan:
+        if self._kept or not all(isinstance(key.expression, Column) for key in aggregation.keys):
+            raise _Local
+        self._select = self._select.group_by(*(self._sql(key.expression, _EQUAL) for key in aggregation.keys))
+        items = aggregation.keys + aggregation.aggregates
+        if not items:
+            raise _Local
+        return self._giving(
+            {ScanColumn(one.id, one.name, one.expression.type, one.name): self._sql(one.expression) for one in items}
+        )
+
+    def _giving(self, columns: dict[ScanColumn, Any]) -> ExternalScan:
+        named = [exp.alias_(value, f"c{column.id}") for column, value in columns.items()] or [exp.true()]
+        select = self._select.select(*named)
+        # The other side's columns may be called as ours are.
+        for column in select.find_all(exp.Column):
+            column.set("table", exp.to_identifier(self._origin.table, quoted=True))
+        origin = replace(self._origin, sql=select.sql("postgres"), parameters=tuple(self._parameters))
+        return replace(self._scan, columns=tuple(columns), filter=conjunction(self._kept), origin=origin)
+
+    def _sql(self, expression: Expression, kinds: Collection[str] = _EQUAL | TIMESTAMP_KINDS) -> Any:
+        kind = expression.type.kind
+        if kind not in kinds or is_volatile(expression) or len(self._parameters) >= limits.FOREIGN_PARAMETERS_MAX:
+            raise _Local
+        if is_constant(expression):
+            self._parameters.append(expression)
+            return exp.cast(exp.Parameter(this=exp.Literal.number(len(self._parameters))), kind, dialect="postgres")
+        match expression:
+            case Column():
+                return _column(next(column for column in self._scan.columns if column.id == expression.id))
+            case Cast(argument, is_implicit=True) if argument.type.is_integer and kind in (
+                "bigint",
+                "double precision",
+            ):
+                return exp.cast(self._sql(argument), kind, dialect="postgres")
+            case Call("op_and" | "op_or" as name, arguments):
+                return exp.paren((exp.and_ if name == "op_and" else exp.or_)(*map(self._sql, arguments)))
+            case Call("op_not", (argument,)):
+                return exp.paren(exp.not_(self._sql(argument)))
+            case Call("op_isnull", (argument,)):
+                return exp.paren(self._sql(argument).is_(exp.null()))
+            case Call("op_like", (text, Literal(str(written)) as pattern)) if "\\" not in written:
+                return exp.paren(self._sql(text).like(self._sql(pattern)))
+            case Call(name, (left, right)) if name in _COMPARISONS:
+                return exp.paren(self._comparison(name, left, right))
+            case InList(operand, items):
+                return exp.paren(self._sql(operand, _EQUAL).isin(*map(self._sql, items)))
+            case Aggregate(name, arguments, filter=None, order_by=()) if name in _AGGREGATES:
+                of = (
+                    _EQUAL
+                    if name == "count"
+                    else _ORDERED | TIMESTAMP_KINDS
+                    if name in ("min", "max")
+                    else _ORDERED - {"date", "real"}
+                )
+                if (expression.is_distinct and name != "count") or (name == "avg" and kind == "numeric"):
+                    raise _Local
+                value = self._sql(arguments[0], of) if arguments else exp.Star()
+                return _AGGREGATES[name](this=exp.Distinct(expressions=[value]) if expression.is_distinct else value)
+        raise _Local
+
+    def _comparison(self, name: str, left: Expression, right: Expression) -> Any:
+        if not left.type.is_timestamp:
+            return _COMPARISONS[name](
+                this=self._sql(left, _EQUAL if name in ("op_=", "op_<>") else _ORDERED), expression=self._sql(right)
+            )
+        if not is_constant(right) or name in ("op_=", "op_<>"):
+            raise _Local
+        # Whatever lies within a millisecond is that millisecond here.
+        bound = right if name in ("op_<", "op_>=") else Call("op_+", (right, Literal([0, 0, 1], INTERVAL)), right.type)
+        return (exp.LT if name in ("op_<", "op_<=") else exp.GTE)(this=self._sql(left), expression=self._sql(bound))
+
+
+def _column(column: ScanColumn) -> Any:
+    """Any type of the other side can be read as text."""
+    plain = exp.column(column.source, quoted=True)
+    return exp.cast(plain, "text") if column.type.kind == "text" or column.type.named else plain

@@ -1,0 +1,157 @@
+"""The nearest vectors of a shard: by an index where a segment has one, else by comparing all.
+
+The index is usearch's HNSW graph (Malkov and Yashunin, 2016) with the segment's row numbers as keys. It is a file of its segment, so it is checked,
+copied and restored as the others are. Building it takes far longer than writing rows, so only merges in the background and OPTIMIZE do that.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.storage.blocks import Layout
+from cratepy.storage.core import ShardCore
+from cratepy.storage.hashing import checksum_of
+from cratepy.storage.scanning import LiveBlock
+from cratepy.storage.segment import VECTORS_PREFIX, Segment, segment_name
+from cratepy.storage.segment_writing import write_whole
+from cratepy.storage.stored import SegmentDamaged
+
+#: How many candidates a search keeps while it walks the graph: more find more, and take longer.
+_CANDIDATES: Final = 128
+#: A candidate of the graph costs as much as comparing so many vectors in a row.
+_CANDIDATE_COST: Final = 32
+#: Vectors added between two looks at whether the shard is closed.
+_ADDED_AT_ONCE: Final = 512
+
+
+class Neighbour(NamedTuple):
+    squared_distance: float
+    #: The number of its block among those searched, and its place there.
+    block: int
+    place: int
+
+
+def indexed_sources(layout: Layout) -> list[str]:
+    columns = layout.definition.columns
+    return [f"c{column.oid}" for column in columns if column.type.kind == "float_vector" and column.index != "off"]
+
+
+def missing_indexes(segment: Segment, layout: Layout) -> list[str]:
+    """The columns of which the segment should have an index, and has none."""
+    wanted = indexed_sources(layout) if segment.rows >= limits.VECTOR_INDEX_ROWS_MIN else ()
+    return [source for source in wanted if segment.blocks[0].has(source) and source not in segment.vector_files]
+
+
+def add_vector_indexes(core: ShardCore, segment: Segment, check: Callable[[], None]) -> None:
+    """To a segment that nobody has seen yet."""
+    path = core.directory / segment_name(segment.number)
+    for source in missing_indexes(segment, core.layout):
+        length = core.layout.type_of(source).length or 1
+        index = _empty_index(length)
+        for block, first in zip(segment.blocks, segment.starts, strict=False):
+            places, matrix = _matrix(block.column(source), length)
+            for start in range(0, len(places), _ADDED_AT_ONCE):
+                check()
+                part = slice(start, start + _ADDED_AT_ONCE)
+                index.add(places[part] + first, matrix[part], threads=1)
+        file = write_whole(core.files, path, VECTORS_PREFIX + source, (index.save(),))
+        segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, file))
+    segment.map_vector_files(core.files, path)
+
+
+def nearest(
+    blocks: Sequence[LiveBlock],
+    allowed: Sequence[np.ndarray | None],
+    source: str,
+    target: np.ndarray,
+    count: int,
+    *,
+    uses_index: bool,
+) -> list[Neighbour]:
+    """The nearest first. ``allowed`` has for each block whether a row counts; None: all do."""
+    found: list[Neighbour] = []
+    for segment, group in itertools.groupby(range(len(blocks)), lambda number: blocks[number].live.segment):
+        own = {number: (blocks[number], allowed[number]) for number in group}
+        near = _by_index(own, source, target, count) if uses_index and source in segment.vector_files else []
+        if len(near) < count:
+            near = [one for number in own for one in _compared(number, *own[number], source, target, count)]
+        found += near
+    return sorted(found)[:count]
+
+
+def _compared(
+    number: int, block: LiveBlock, allowed: np.ndarray | None, source: str, target: np.ndarray, count: int
+) -> list[Neighbour]:
+    from usearch.index import MetricKind, search
+
+    def make(column: pa.Array) -> tuple[tuple[np.ndarray, np.ndarray], int]:
+        places, matrix = _matrix(column, len(target))
+        is_map = block.selection is None and len(places) == len(column) and not column.values.buffers()[1].is_mutable
+        return (places, matrix), places.nbytes + (0 if is_map else matrix.nbytes)
+
+    places, matrix = block.derived(source, "matrix", make)
+    if allowed is not None:
+        places, matrix = places[allowed[places]], matrix[allowed[places]]
+    if not len(places):
+        return []
+    near = search(matrix, target, min(count, len(places)), MetricKind.L2sq, exact=True, threads=1)
+    return [Neighbour(distance, number, int(places[key])) for key, distance in near.to_list()]
+
+
+def _by_index(
+    blocks: dict[int, tuple[LiveBlock, np.ndarray | None]], source: str, target: np.ndarray, count: int
+) -> list[Neighbour]:
+    """The index knows neither filters nor dead rows, so it is asked for more. Too few are given if that did not do, or would not pay."""
+    some, _ = next(iter(blocks.values()))
+    segment = some.live.segment
+    counting = sum(
+        block.row_count if flags is None else int(np.count_nonzero(flags)) for block, flags in blocks.values()
+    )
+    asked = 2 * count * segment.rows // max(counting, 1)
+    if asked > limits.NEAREST_ROWS_MAX or asked * _CANDIDATE_COST > counting:
+        return []
+    near = _opened(some, source, len(target)).search(target, max(asked, _CANDIDATES), threads=1)
+    found = []
+    for number, (block, allowed) in blocks.items():
+        stored = near.keys.astype(np.int64) - segment.starts[block.index]
+        places = (stored if block.selection is None else block.selection.searchsorted(stored)).clip(
+            0, block.row_count - 1
+        )
+        counts = (block.stored_places(places) == stored) & (True if allowed is None else allowed[places])
+        pairs = zip(near.distances[counts][:count].tolist(), places[counts].tolist(), strict=False)
+        found += [Neighbour(distance, number, place) for distance, place in pairs]
+    return found
+
+
+def _opened(block: LiveBlock, source: str, length: int) -> Any:
+    segment = block.live.segment
+    if source not in segment.vector_indexes:
+        file, data = segment.vector_files[source]
+        if checksum_of(data) != file.checksum:
+            name = f"{segment_name(segment.number)}/{file.name}"
+            raise block.damaged(SegmentDamaged(f"{name} is damaged: its checksum does not match"))
+        index = _empty_index(length)
+        index.view(memoryview(data).cast("B"))
+        segment.vector_indexes[source] = index
+    return segment.vector_indexes[source]
+
+
+def _empty_index(length: int) -> Any:
+    from usearch.index import Index
+
+    return Index(ndim=length, metric="l2sq", dtype="f32", enable_key_lookups=False)
+
+
+def _matrix(column: pa.Array, length: int) -> tuple[np.ndarray, np.ndarray]:
+    """The places of the vectors that have a distance, and these vectors."""
+    places = np.flatnonzero(column.is_valid().to_numpy(zero_copy_only=False))
+    matrix = column.flatten().to_numpy(zero_copy_only=False).reshape(-1, length)
+    is_finite = np.isfinite(matrix).all(axis=1)
+    return (places, matrix) if is_finite.all() else (places[is_finite], matrix[is_finite])

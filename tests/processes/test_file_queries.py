@@ -1,0 +1,153 @@
+"""Files as tables: on the node's disk, uploaded, on a web server and in a bucket."""
+
+import functools
+import http.server
+import json
+import threading
+import urllib.request
+
+import psycopg
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from moto.server import ThreadedMotoServer
+
+from demo.processes import Cluster, SqlError, polls
+from tests.processes.web import request
+
+EXPORT = (
+    "\ufeffMeter readings\r\n\r\nDay;Site Name;ZIP;Power (kWh)\r\n"
+    '30.01.2024;Köln;01067;1.200,5\r\n31.01.2024;Köln;01067;n/a\r\n01.02.2024;"Bonn; Süd";53111;3,25\r\n'
+).encode()
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Cluster(
+        tmp_path_factory.mktemp("files"), size=1, settings=("files.allowed_networks=127.0.0.1/32",)
+    ) as cluster:
+        yield cluster.nodes[0]
+
+
+def test_three_statements_lead_from_a_file_nobody_prepared_to_a_chart(node, tmp_path):
+    (tmp_path / "export.csv").write_bytes(EXPORT)
+    source = f"read_csv('{tmp_path}/export.csv', normalize_names => true)"
+    first = node.sql(f"SELECT * FROM {source} LIMIT 1")
+    assert dict(zip(first["cols"], *first["rows"], strict=True)) == {
+        "day": 1706572800000,
+        "site_name": "Köln",
+        "zip": "01067",
+        "power_kwh": 1200.5,
+    }
+    assert node.sql(f"CREATE TABLE meters AS SELECT * FROM {source}")["rowcount"] == 3
+    chart = node.sql("SELECT to_char(day, 'YYYY-MM'), sum(power_kwh) FROM meters GROUP BY 1 ORDER BY 1")
+    assert chart["rows"] == [["2024-01", 1200.5], ["2024-02", 3.25]]
+
+
+def test_a_value_beyond_the_sample_is_named_with_its_place_and_the_option(node, tmp_path):
+    (tmp_path / "late.csv").write_text("n,m\n" + "1,1\n" * 30_000 + "many,1\n")
+    with pytest.raises(SqlError) as error:
+        node.sql(f"SELECT max(n) FROM read_csv('{tmp_path}/late.csv')")
+    assert all(part in error.value.message for part in ("late.csv", "30002", "many", "sample_size"))
+    assert node.sql(f"SELECT max(n) FROM read_csv('{tmp_path}/late.csv', sample_size => -1)")["rows"] == [["many"]]
+
+
+def test_compressed_files_with_different_columns_are_one_table(node, tmp_path):
+    for codec, rows in {"gzip": [{"a": 1, "o": {"x": 1}}], "zstd": [{"a": 2.5, "b": ["t"]}]}.items():
+        with pa.CompressedOutputStream(tmp_path / f"{codec}.json", codec) as file:
+            file.write(json.dumps(rows, indent=2).encode())
+    found = node.sql(f"SELECT a, o['x'], b FROM read_json('{tmp_path}/*') ORDER BY a")
+    assert found["rows"] == [[1.0, 1, None], [2.5, None, ["t"]]]
+
+
+def test_row_groups_and_columns_that_are_not_wanted_are_not_read(node, tmp_path):
+    """They are damaged."""
+    path = tmp_path / "t.parquet"
+    pq.write_table(pa.table({"a": range(300), "b": range(300)}), path, row_group_size=100, use_dictionary=False)
+    described = pq.read_metadata(path)
+    with path.open("r+b") as file:
+        for group, column in ((2, 0), (1, 1)):
+            file.seek(described.row_group(group).column(column).data_page_offset)
+            file.write(b"\xff" * 20)
+    assert node.sql(f"SELECT sum(a) FROM read_parquet('{path}') WHERE a BETWEEN 100 AND ?", [101])["rows"] == [[201]]
+    with pytest.raises(SqlError, match=r"t\.parquet"):
+        node.sql(f"SELECT sum(a) FROM read_parquet('{path}')")
+
+
+def test_an_upload_makes_a_table_and_the_next_one_fills_it(node):
+    for _ in range(2):
+        status, body = request(node, "POST", "/_upload/sent?normalize_names=true", EXPORT)
+        assert (status, json.loads(body)["rowcount"]) == (200, 3)
+    forged = request(
+        node,
+        "POST",
+        "/_upload/sent?normalize_names=true",
+        EXPORT,
+        origin="http://other.example",
+        sec_fetch_site="cross-site",
+    )
+    assert forged[0] == 403
+    assert node.sql("SELECT count(*), sum(power_kwh) FROM sent")["rows"] == [[6, 2407.5]]
+
+
+def test_a_web_server_of_the_own_network_is_read_only_where_that_is_allowed(node, cluster, tmp_path):
+    (tmp_path / "a.csv").write_bytes(EXPORT)
+    pq.write_table(pa.table({"a": range(3)}), tmp_path / "a.parquet")
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        count = f"SELECT count(*) FROM read_file('http://127.0.0.1:{server.server_port}/{{}}')".format
+        assert node.sql(count("a.csv"))["rows"] == node.sql(count("a.parquet"))["rows"] == [[3]]
+        with pytest.raises(SqlError, match="404"):
+            node.sql(count("none.csv"))
+        with pytest.raises(SqlError, match=r"files\.allowed_networks"):
+            cluster.nodes[0].sql(count("a.csv"))
+        server.shutdown()
+
+
+def test_a_bucket_is_written_queried_and_loaded(node):
+    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    server.start()
+    host = "{}:{}".format(*server.get_host_and_port())
+    urllib.request.urlopen(urllib.request.Request(f"http://{host}/logs", method="PUT")).close()
+    place = f"s3://key:hush@{host}/logs/day"
+    node.sql("CREATE TABLE out AS SELECT g AS n FROM generate_series(1, 1000) g")
+    node.sql(f"COPY out TO DIRECTORY '{place}' WITH (format = 'parquet', protocol = 'http')")
+    assert node.sql(f"SELECT sum(n) FROM read_parquet('{place}/*', protocol => 'http')")["rows"] == [[500500]]
+    assert node.sql(f"COPY out FROM '{place}/*.parquet' WITH (protocol = 'http')")["rowcount"] == 1000
+    with pytest.raises(SqlError, match=r"none\.csv"):
+        node.sql(f"SELECT * FROM read_csv('{place}/none.csv', protocol => 'http')")
+    assert "hush" not in str(node.sql("SELECT stmt, error FROM sys.jobs_log")["rows"])
+    server.stop()
+
+
+def test_files_and_python_are_rights_that_the_superuser_gives(node, tmp_path):
+    (tmp_path / "a.csv").write_text("n\n1\n")
+    needs = {
+        "FILES": f"SELECT * FROM read_csv('{tmp_path}/a.csv')",
+        "PYTHON": "CREATE FUNCTION one() RETURNS int LANGUAGE python AS 'def one(): return 1'",
+    }
+    node.sql("CREATE USER analyst WITH (password = 'analysing')")
+    node.sql("GRANT ALL TO analyst")
+    with psycopg.connect(node.dsn, user="analyst", password="analysing", autocommit=True) as connection:
+        for right, statement in needs.items():
+            for refused in (statement, f"GRANT {right} TO analyst"):
+                with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                    connection.execute(refused)
+            node.sql(f"GRANT {right} TO analyst")
+            connection.execute(statement)
+
+
+def test_a_copy_that_is_not_waited_for_goes_on(node, tmp_path):
+    (tmp_path / "a.csv").write_text("n\n1\n")
+    node.sql("CREATE TABLE later (n int PRIMARY KEY)")
+    assert node.sql(f"COPY later FROM '{tmp_path}/a.csv' WITH (wait_for_completion = false)")["rowcount"] == -1
+    assert any(node.sql("SELECT n FROM later WHERE n = 1")["rows"] for _ in polls(30))
+
+
+def test_generated_values_of_a_large_load_stay_with_their_rows(node, tmp_path):
+    (tmp_path / "many.csv").write_text("a\n" + "\n".join(map(str, range(400_000))))
+    node.sql("CREATE TABLE many (a int, g AS a + 1, CHECK (a <> 300000))")
+    node.sql(f"COPY many FROM '{tmp_path}/many.csv'")
+    node.sql("REFRESH TABLE many")
+    assert node.sql("SELECT count(*) FROM many WHERE g - a = 1 AND a <> 300000")["rows"] == [[399_999]]

@@ -1,0 +1,94 @@
+"""Foreign tables of a real PostgreSQL, and of cratepy itself."""
+
+import glob
+import socket
+
+import psycopg
+import pytest
+
+from benchmarks.common import postgres_server
+from demo.processes import SqlError
+
+TABLE = """CREATE TABLE far.orders AS
+SELECT g AS id, 'k' || g % 4 AS kind, (g / 4.0)::numeric(10, 2) AS price, nullif(g % 5, 0)::float8 AS weight,
+       '2024-01-01T00:00:00Z'::timestamptz + g * INTERVAL '1 hour' AS at, ARRAY[g, 1] AS pair, g % 2 = 0 AS even,
+       '{"a": 1}'::jsonb AS doc
+FROM generate_series(1, 25000) AS s (g)"""
+QUERIES = {
+    "SELECT * FROM {} WHERE id IN (3, 5) ORDER BY id": " IN (",
+    "SELECT kind, count(*), sum(id), avg(weight), max(at) FROM {} WHERE NOT even GROUP BY 1 ORDER BY 1": "GROUP BY",
+    "SELECT id FROM {} ORDER BY weight DESC, id LIMIT 3 OFFSET 2": "LIMIT",
+    "SELECT count(*) FROM {} WHERE at <= '2024-01-02' AND kind LIKE 'k1%'": "LIKE",
+    "SELECT count(*) FROM {} WHERE md5(kind) > '5' AND price > 10.5": '"price"',
+    "SELECT count(*) FROM {} a JOIN far.orders b ON a.id = b.id + 1 WHERE a.weight IS NULL": "IS NULL",
+}
+
+
+@pytest.fixture(scope="module")
+def node(cluster):
+    cluster.nodes[0].sql(TABLE)
+    yield cluster.nodes[0]
+    cluster.nodes[0].sql("DROP TABLE far.orders")
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    if not glob.glob("/usr/lib/postgresql/*/bin/initdb"):
+        pytest.skip("needs PostgreSQL: apt-get install postgresql")
+    with (
+        postgres_server() as server,
+        psycopg.connect(host="127.0.0.1", port=server.port, user="postgres", autocommit=True) as connection,
+    ):
+        connection.execute(f"CREATE SCHEMA far; {TABLE}; CREATE VIEW far.slow AS SELECT pg_sleep(60)::text AS x")
+        yield connection
+
+
+@pytest.fixture
+def link(node):
+    def link(port, user):
+        node.sql(f"CREATE SERVER next FOREIGN DATA WRAPPER jdbc OPTIONS (url 'jdbc:postgresql://127.0.0.1:{port}/')")
+        node.sql(f"""CREATE USER MAPPING FOR crate SERVER next OPTIONS ("user" '{user}', password 'hush')""")
+        node.sql("IMPORT FOREIGN SCHEMA far FROM SERVER next INTO near")
+
+    yield link
+    node.sql("DROP SERVER next CASCADE")
+
+
+@pytest.mark.parametrize("user", ["postgres", "crate"])
+def test_answers_are_those_of_a_local_table_and_the_work_is_done_there(request, cluster, node, link, user):
+    link(cluster.nodes[1].psql_port if user == "crate" else request.getfixturevalue("postgres").info.port, user)
+    for query, pushed in QUERIES.items():
+        assert node.sql(query.format("near.orders"))["rows"] == node.sql(query.format("far.orders"))["rows"], query
+        assert pushed in str(node.sql("EXPLAIN " + query.format("near.orders"))["rows"]), query
+    assert node.sql("SELECT count(*) FROM near.orders WHERE kind = ?", ["' OR ''='"])["rows"] == [[0]]
+    assert "hush" not in str(node.sql("SELECT stmt FROM sys.jobs_log")["rows"])
+    for refused in (
+        "DELETE FROM near.orders",
+        "CREATE VIEW near.orders AS SELECT 1",
+        "CREATE TABLE near.orders (x int)",
+        "DROP SERVER next",
+    ):
+        with pytest.raises(SqlError) as error:
+            node.sql(refused)
+        assert error.value.status < 500
+
+
+def test_a_server_that_is_slow_or_changed_is_told_of(node, link, postgres):
+    postgres.execute("CREATE TABLE far.changing AS SELECT 1 AS a, 2 AS b")
+    link(postgres.info.port, "postgres")
+    postgres.execute("ALTER TABLE far.changing DROP a, ALTER b TYPE text USING 'two'")
+    with pytest.raises(SqlError, match=r"near.changing, server next: column .* does not exist"):
+        node.sql("SELECT a FROM near.changing")
+    with pytest.raises(SqlError, match=r"Column b of foreign table near.changing.*two"):
+        node.sql("SELECT b FROM near.changing")
+    with psycopg.connect(node.dsn, autocommit=True) as connection:
+        connection.execute("SET statement_timeout = 500")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            connection.execute("SELECT * FROM near.slow")
+
+
+def test_a_server_that_is_gone_is_named(link):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        with pytest.raises(SqlError, match="server next"):
+            link(closed.getsockname()[1], "nobody")
