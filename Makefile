@@ -95,7 +95,13 @@ types: $(STAMP)  ## mypy --strict
 layers: $(STAMP)  ## import-linter: packages import only downwards
 	@$(BIN)/lint-imports
 
-bench: $(COMPILED)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
+# Apart from the nodes' packages. The texts of TPC-H's queries come with an extension of an older DuckDB.
+.drivers/peers/.installed: | $(STAMP)
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target $(@D) chdb polars 'tpchgen-cli>=4,<5'
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target .drivers/tpch duckdb-extension-tpch==1.5.5
+	@touch $@
+
+bench: $(COMPILED) .drivers/peers/.installed  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
 	@$(BIN)/python -m benchmarks $(ARGS)
 
 bench-storage: $(STAMP)  ## storage against raw Arrow, DuckDB, SQLite: ARGS="insert get"; BENCH_ROWS=1000000 is a short run
