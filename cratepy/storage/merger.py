@@ -235,9 +235,12 @@ class ShardMerger:
                 check()
 
         def check() -> None:
-            pause(0)  # It raises when the node stops.
             if core.is_closing or core.failure is not None:
                 raise ShardFailed(core.failure or f"{core} is being closed")
+
+        def between_vectors() -> None:
+            pause(0)  # It raises when the node stops.
+            check()
 
         try:
             with core.turn_for(plan.rows) if pause is no_pause else nullcontext():
@@ -252,7 +255,7 @@ class ShardMerger:
                 )
             core.text.add_index(segment, core.layout, core.state.segments, check=check)
             if indexes_vectors:
-                add_vector_indexes(core, segment, check)
+                add_vector_indexes(core, segment, between_vectors)
             return segment
         except BaseException as error:
             self._clean_up(task.number, error)
