@@ -105,6 +105,8 @@ class NodeConfig:
     gateway: Mapping[str, Any] = field(default_factory=dict)
     cluster_no_master_block: str = ""
     cluster_bootstrap_expect: int = 0
+    #: What the node sizes its pools, caches and buffers by; 0: all that its machine or container has.
+    memory_limit: int = 0
     statement_max_length: int = limits.STATEMENT_CHARS_MAX
     http_max_content_length: int = limits.HTTP_BODY_BYTES_MAX
     #: Everything that was given, by setting name, as written: for sys.cluster and for services with settings of their own.
@@ -294,11 +296,24 @@ def _discovery_type(name: str, value: Any) -> str:
 _UNITS: Final = {"": 1, "b": 1, "kb": 1024, "mb": 1024**2, "gb": 1024**3}
 
 
-def _body_bytes(name: str, value: Any) -> int:
+def _bytes(name: str, value: Any) -> int:
     match = re.fullmatch(r"([0-9]{1,18})\s*([a-z]*)", str(value).strip().lower())
     if match is None or match[2] not in _UNITS:
         raise ConfigError(f"setting [{name}] must be a size like 100mb, got [{value}]")
-    size = int(match[1]) * _UNITS[match[2]]
+    return int(match[1]) * _UNITS[match[2]]
+
+
+def _memory_bytes(name: str, value: Any) -> int:
+    size = _bytes(name, value)
+    if 0 < size < limits.NODE_MEMORY_BYTES_MIN:
+        raise ConfigError(
+            f"setting [{name}] must be at least {limits.NODE_MEMORY_BYTES_MIN // limits.MIB}mb, got [{value}]"
+        )
+    return size
+
+
+def _body_bytes(name: str, value: Any) -> int:
+    size = _bytes(name, value)
     if not 0 < size < 2**31:
         raise ConfigError(f"setting [{name}] must be from 1b to 2gb, got [{value}]")
     return size
@@ -420,6 +435,7 @@ _READERS: Final[dict[str, tuple[str, Any]]] = {
     "cluster.no_master_block": ("cluster_no_master_block", _no_master_block),
     "discovery.zen.no_master_block": ("cluster_no_master_block", _no_master_block),
     "cluster.bootstrap_expect": ("cluster_bootstrap_expect", _count),
+    "memory.limit": ("memory_limit", _memory_bytes),
     "statement_max_length": ("statement_max_length", _characters),
     "http.max_content_length": ("http_max_content_length", _body_bytes),
 }

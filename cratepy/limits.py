@@ -726,3 +726,37 @@ FOREIGN_CONNECTIONS_MAX: Final = 32
 FOREIGN_PARAMETERS_MAX: Final = 10_000
 #: A blob is stored in rows of this size. It is part of the format on disk.
 BLOB_PART_BYTES: Final = 256 * KIB
+
+# --- large queries ---------------------------------------------------------------------------------------------------
+
+#: Shards, segments and blocks that the statistics of a column are made of.
+STATISTICS_SAMPLE: Final = 32
+#: An OR with more conditions in its branches is not taken apart.
+SPLIT_DISJUNCTION_PARTS_MAX: Final = 64
+#: A scan of more rows is not read before it is known which of them are needed.
+EAGER_SCAN_ROWS_MAX: Final = 65_536
+#: Rows of a step that runs before its fragment; with more it is given up.
+EARLY_ROWS_MAX: Final = 1_000_000
+#: The largest LIMIT whose rows are chosen before their other columns are read.
+TOP_ROWS_MAX: Final = 10_000
+#: Keys of a join are a table of bytes if the greatest is no further from the least, else a sorted list.
+JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
+#: Indexes of blocks that one scan builds: 2 ms each for numbers, 20 ms for texts.
+INDEX_BUILDS_MAX: Final = 16
+#: Values of an IN that are looked up in such indexes.
+INDEX_VALUES_MAX: Final = 16
+#: Fragments over more rows take turns: one at a time for so much of the engine's pool, and at least two.
+HEAVY_FRAGMENT_ROWS: Final = 4_000_000
+HEAVY_FRAGMENT_BYTES: Final = 256 * MIB
+#: The least ``memory.limit``, and the least that ``memory.operation_limit`` counts as.
+NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
+OPERATION_MEMORY_BYTES_MIN: Final = 1 * MIB
+#: With no more memory than this, what is freed goes back to the system at once, which makes large groups and joins slower.
+TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
+#: Statements of which a node keeps figures for EXPLAIN ANALYZE.
+PROFILES_MAX: Final = 64
+#: Row groups of Parquet files with more bytes in the wanted columns, or files with more groups, are read in batches by one thread.
+WHOLE_ROW_GROUP_BYTES_MAX: Final = 32 * MIB
+WHOLE_ROW_GROUPS_MAX: Final = 4_096
+#: Larger batches travel uncompressed: their receiver unpacks them on the event loop, at some GB a second.
+COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB

@@ -51,10 +51,10 @@ def processor_seconds() -> tuple[float, float]:
     return time.thread_time(), time.process_time()
 
 
-def memory_bytes(root: Path = _ROOT) -> int:
-    """The memory that this process can have before the kernel throttles or kills it."""
+def memory_bytes(root: Path = _ROOT, *, limit: int = 0) -> int:
+    """The memory that this process can have before the kernel throttles or kills it; no more than a ``limit`` above 0."""
     installed = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return int(min(installed, _smallest(root, "memory", _memory_limit)))
+    return int(min(installed, limit or installed, _smallest(root, "memory", _memory_limit)))
 
 
 def outer_address() -> str:

@@ -24,7 +24,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.pending_reply import PendingReply
-from cratepy.cluster.streams import StreamReceiver, StreamRegistry, StreamSender
+from cratepy.cluster.streams import Batch, StreamReceiver, StreamRegistry, StreamSender
 from cratepy.cluster.wire import Wire, WireBroken
 from cratepy.errors import (
     Condition,
@@ -191,12 +191,13 @@ class Outgoing:
         number = self._next_number
         schema: pa.Schema | None = None
 
-        def push(batch: pa.RecordBatch) -> None:
+        def push(batch: Batch) -> None:
             nonlocal schema
-            if schema is None or (batch.schema is not schema and batch.schema != schema):
-                self._send_quietly(Kind.STREAM_SCHEMA, number, batch.schema.serialize())
-            schema = batch.schema
-            self._send_quietly(Kind.STREAM_DATA, number, batch.serialize())
+            its_schema, message = batch if isinstance(batch, tuple) else (batch.schema, batch.serialize())
+            if schema is None or (its_schema is not schema and its_schema != schema):
+                self._send_quietly(Kind.STREAM_SCHEMA, number, its_schema.serialize())
+            schema = its_schema
+            self._send_quietly(Kind.STREAM_DATA, number, message)
 
         def end(error: tuple[str, str] | None) -> None:
             self._streams.pop(number, None)

@@ -28,9 +28,7 @@ Batch: TypeAlias = "pa.RecordBatch | tuple[pa.Schema, pa.Buffer]"
 class StreamSender:
     """The sending end. One task uses it; ``finish`` must be called, also after an error."""
 
-    def __init__(
-        self, *, push: Callable[[pa.RecordBatch], None], end: Callable[[tuple[str, str] | None], None]
-    ) -> None:
+    def __init__(self, *, push: Callable[[Batch], None], end: Callable[[tuple[str, str] | None], None]) -> None:
         self._push = push
         self._end = end
         self._credits = limits.STREAM_CREDITS
@@ -38,7 +36,7 @@ class StreamSender:
         self._is_finished = False
         self._failure: Exception | None = None
 
-    async def send(self, batch: pa.RecordBatch) -> None:
+    async def send(self, batch: Batch) -> None:
         """Send a batch when the receiver has room for it.
 
         Raises trio.BrokenResourceError if the receiver wants no more, PeerUnavailable if its node is gone.

@@ -61,6 +61,17 @@ def compact(batch: pa.RecordBatch) -> pa.RecordBatch:
     return batch_of(batch.schema, columns, batch.num_rows)
 
 
+def compressed_message(batch: pa.RecordBatch) -> pa.Buffer:
+    """Its Arrow IPC message with LZ4, which the message names to its reader."""
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(
+        sink, batch.schema, options=pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
+    ) as writer:
+        writer.write_batch(compact(batch))
+    _schema, message = pa.ipc.MessageReader.open_stream(sink.getvalue())
+    return message.serialize()
+
+
 def renamed(batch: pa.RecordBatch, columns: Sequence[int], names: Sequence[str]) -> pa.RecordBatch:
     """The columns at these positions under these names."""
     schema = pa.schema([pa.field(name, batch.schema.field(i).type) for i, name in zip(columns, names, strict=True)])
@@ -102,7 +113,11 @@ def _array_bytes(array: pa.Array) -> int:
         return 16 * len(array) + _view_bytes(array)
     if pa.types.is_list(array.type) and _has_views(array.type):
         return 4 * len(array) + _array_bytes(array.flatten())
-    return array.nbytes
+    return (
+        len(array) * max(1, array.type.bit_width // 8)
+        if pa.types.is_primitive(array.type) and array.type != pa.null()
+        else array.nbytes
+    )
 
 
 def _compact_array(array: pa.Array) -> pa.Array:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import importlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -11,6 +11,7 @@ import trio
 
 from cratepy import limits
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.inputs import Unread
 from cratepy.execution.outside import Outside
 from cratepy.model.external import FileCall, FileTable
 from cratepy.model.plan import StatementContext
@@ -67,6 +68,14 @@ class ExternalData:
             await self._read_files(scan, scan.origin, context, take)
         else:
             await (await self.foreign()).read(scan, scan.origin, context, take)
+
+    async def row_groups(self, scan: ExternalScan, context: StatementContext) -> Sequence[Unread]:
+        """The parts of a scan of Parquet files, if the engine may read them itself, side by side; else none."""
+        if not isinstance(scan.origin, FileTable) or scan.limit is not None or not scan.columns:
+            return ()
+        from cratepy.execution.files.scans import FileScan
+
+        return await self._in_thread(FileScan(scan, scan.origin, context, self._outside).row_groups)
 
     async def foreign(self) -> ForeignDatabases:
         module = await self._in_thread(importlib.import_module, "cratepy.execution.foreign")

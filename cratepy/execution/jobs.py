@@ -139,6 +139,9 @@ class Operation:
     def __init__(self, entry: OperationEntry) -> None:
         self.entry = entry
         self.used_bytes = 0
+        self.rows_read = self.rows_given = 0
+        #: To other nodes.
+        self.bytes_sent = 0
 
     def uses(self, used_bytes: int) -> None:
         self.used_bytes = max(self.used_bytes, used_bytes)

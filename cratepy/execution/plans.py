@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, assert_never
 
+import msgspec
 import trio
 
 from cratepy.clock import Clock
@@ -13,6 +14,7 @@ from cratepy.execution.chains import run_chain
 from cratepy.execution.commands.alter_cluster import Steering
 from cratepy.execution.commands.passwords import run_role
 from cratepy.execution.commands.statements import Killer, explain, run_command, wants_no_rows
+from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.external import ExternalData
 from cratepy.execution.files.copy_to import Exporter
 from cratepy.execution.files.readers import Readers
@@ -83,6 +85,7 @@ class PlanExecutor:
         clock: Clock,
         writes: WriteService,
         killer: Killer,
+        profiles: Profiles,
         steering: Steering,
         snapshots: SnapshotService,
         mirrors: MirrorService,
@@ -97,6 +100,7 @@ class PlanExecutor:
         self._clock = clock
         self._writes = writes
         self._killer = killer
+        self._profiles = profiles
         self._steering = steering
         self._snapshots = snapshots
         self._mirrors = mirrors
@@ -161,7 +165,11 @@ class PlanExecutor:
             case ExplainPlan():
                 assert compiled.columns is not None
                 return await explain(
-                    plan, compiled.columns, self._clock, lambda analyzed: self._run_query(analyzed, context)
+                    plan,
+                    compiled.columns,
+                    self._clock,
+                    lambda analyzed: self._run_query(analyzed, msgspec.structs.replace(context, is_profiled=True)),
+                    lambda analyzed: self._profiles.gathered(context.job_id, analyzed, self._cluster),
                 )
             case NoOperationPlan():
                 notices = () if plan.notice is None else (plan.notice,)

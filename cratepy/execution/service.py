@@ -182,6 +182,7 @@ class ExecutionService:
             clock=clock,
             writes=self._writes,
             killer=self._killer,
+            profiles=self._parts.profiles,
             steering=self.steering,
             snapshots=self._snapshots,
             mirrors=self._mirrors,

@@ -19,7 +19,7 @@ from cratepy.errors import RowOverflow
 from cratepy.functions.values import DAY_MS, INTEGER_RANGES, overflow_word
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type
-from cratepy.model.types import DataType
+from cratepy.model.types import DOUBLE, DataType
 
 #: Names of Arrow's functions: looking one up loads them all.
 _CHECKED: Final = {
@@ -128,11 +128,32 @@ def _starts_of_days(days: Any, step: int) -> Any:
 
 def only_value(array: Any) -> str | None:
     """The value all rows have; None if there is none."""
+    return array[0].as_py() if is_repeated(array) else None
+
+
+def is_repeated(array: Any) -> bool:
+    """Whether all rows have one value, as they have where the engine passes a constant."""
     if len(array) == 0 or array.null_count:
-        return None
-    first: str = array[0].as_py()
-    # Views have no comparison kernel.
-    return first if len(array) == 1 or pc.all(pc.equal(array.cast(pa.string()), first)).as_py() else None
+        return False
+    codes = value_codes(array)
+    return codes[1:].equals(codes[:-1]) or array[1:].equals(array[:-1])
+
+
+def value_codes(array: Any) -> Any:
+    """Equal codes mean equal values. Texts out of one dictionary have equal views, so their characters need not be looked at."""
+    if array.type != pa.string_view():
+        return array
+    return pa.Array.from_buffers(pa.binary(16), len(array), array.buffers()[:2], offset=array.offset)
+
+
+def checked_floats(name: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
+    """Arrow's function of one double. A batch for which it has anything but finite numbers is left to the row function."""
+
+    def kernel(array: Any) -> Any:
+        found = getattr(pc, name)(array)
+        return found if pc.all(pc.is_finite(found), min_count=0).as_py() else None
+
+    return lambda arguments, _result: kernel if arguments == (DOUBLE,) else None
 
 
 #: What RE2 has no words for or means differently from Java: look-around, references, possessive quantifiers, classes by name.

@@ -14,11 +14,14 @@ import zoneinfo
 from collections.abc import Callable
 from typing import Any, Final
 
+import numpy as np
+
 from cratepy.errors import SQLParseError
 from cratepy.functions import intervals
 from cratepy.functions.arrow_kernels import truncated_timestamps
 from cratepy.functions.intervals import DAY_MS, civil_from_days, days_from_civil
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.time_kernels import by_day, shifted, time_kernel
 from cratepy.functions.values import checked_integer
 from cratepy.model.types import DataType
 
@@ -169,8 +172,25 @@ def _date_trunc(unit: str, *arguments: Any) -> int:
     return second if first < second <= timestamp else first
 
 
-def _date_trunc_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
-    return truncated_timestamps if len(arguments) == 2 else None
+def _date_trunc_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    return truncated_timestamps if len(arguments) == 2 else time_kernel(_truncated_in_zone, -1)(arguments, result)
+
+
+def _truncated_in_zone(values: Any, unit: str, name: str) -> Any:
+    truncate: Any = _TRUNCATE.get(unit.lower())
+    if truncate is None:
+        return None
+    zone = time_zone(name, "invalid time zone value '{}'")
+    local, back = shifted(values, functools.partial(to_local, zone=zone)), functools.partial(from_local, zone=zone)
+    if unit.lower() not in _OF_THE_CLOCK:
+        return by_day(lambda day: back(truncate(day)), local)
+    first, second = shifted(truncate(local), back), shifted(truncate(local), functools.partial(back, is_second=True))
+    return np.where((first < second) & (second <= values), second, first)
+
+
+def _date_bins(values: Any, step: list[int], origin: int) -> Any:
+    width = abs(step[1] * DAY_MS + step[2])
+    return None if step[0] or not 0 < width < 2**60 else values - (values - origin % width) % width
 
 
 def _date_bin(step: list[int], timestamp: int, origin: int) -> int:
@@ -243,6 +263,11 @@ def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
     return lambda zone, timestamp: from_local(timestamp, time_zone(zone, message))
 
 
+def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    row = _timezone_row(arguments, result)
+    return time_kernel(lambda values, zone: shifted(values, functools.partial(row, zone)), 1)(arguments, result)
+
+
 # --- the statement's clock -------------------------------------------------------------------------------------------
 
 
@@ -279,6 +304,7 @@ def _extract(field: str) -> Declaration:
         signatures=signatures(*_TIMESTAMP_FIELDS, *interval),
         row_of=_extract_row(field),
         sql=_extract_sql(field),
+        arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(by_day, _FROM_TIMESTAMP[field]), 0),
         doc=f"the {field.replace('_', ' ')} of a timestamp or interval",
     )
 
@@ -295,6 +321,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="extract_epoch",
         signatures=signatures("timestamp -> double", "timestamptz -> double", "date -> double", "interval -> double"),
         row_of=_epoch_row,
+        arrow=time_kernel(lambda values: values / 1000, 0),
         doc="seconds since 1970, or the length in seconds",
     ),
     Declaration(
@@ -310,6 +337,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "interval,timestamptz,timestamptz -> timestamptz", "interval,timestamp,timestamp -> timestamp"
         ),
         row=_date_bin,
+        arrow=time_kernel(_date_bins, 1),
         doc="the start of the interval a timestamp falls in, counted from an origin",
     ),
     Declaration(
@@ -318,6 +346,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "text,timestamptz -> timestamp", "text,timestamp -> timestamptz", "text,bigint -> timestamptz"
         ),
         row_of=_timezone_row,
+        arrow=_timezone_arrow,
     ),
     Declaration(
         name="now",

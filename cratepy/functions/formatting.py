@@ -8,12 +8,24 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from cratepy.functions import intervals
 from cratepy.functions.datetimes import iso_week, time_zone, to_local
 from cratepy.functions.intervals import DAY_MS, civil_from_days, days_from_civil
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.time_kernels import (
+    DAY,
+    FRACTION,
+    HOUR,
+    MINUTE,
+    SECOND,
+    SECOND_OF_DAY,
+    formatted,
+    shifted,
+    time_kernel,
+)
 from cratepy.model.types import DataType
 
 MONTHS: Final = (
@@ -107,9 +119,12 @@ def _monday_week(m: Moment) -> int:
     return week if year == m.year else 0 if year < m.year else week
 
 
+_SPECIFIER: Final = re.compile(r"%(.?)")
+
+
 def date_format(pattern: str, timestamp: int) -> str:
     moment = Moment(timestamp)
-    return re.sub(r"%(.?)", lambda m: _MYSQL[m[1]](moment) if m[1] in _MYSQL else m[1], pattern)
+    return _SPECIFIER.sub(lambda m: _MYSQL[m[1]](moment) if m[1] in _MYSQL else m[1], pattern)
 
 
 def _date_format(*arguments: Any) -> str:
@@ -223,6 +238,32 @@ def _to_char_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable
     return lambda value, pattern: to_char(intervals.add_to_timestamp(year_one, value), pattern)
 
 
+#: The parts of patterns that show something else than the day.
+_CLOCK: Final = {
+    word: digits
+    for words, digits in (
+        ("%H %h %I %k %l %p HH12 HH24 HH AM PM am pm A.M. P.M. a.m. p.m.", HOUR),
+        ("%i MI", MINUTE),
+        ("%S %s SS", SECOND),
+        ("%r %T SSSS SSSSS", SECOND_OF_DAY),
+        ("%f MS US FF1 FF2 FF3 FF4 FF5 FF6", FRACTION),
+    )
+    for word in words.split()
+}
+
+
+def _date_formats(values: Any, pattern: str = _DEFAULT_FORMAT, zone: str | None = None) -> Any:
+    if zone is not None:
+        values = shifted(values, partial(to_local, zone=time_zone(zone, "invalid time zone value '{}'")))
+    return formatted(values, pattern, _SPECIFIER, lambda part: _CLOCK.get(part[0], DAY), date_format)
+
+
+def _to_chars(values: Any, pattern: str) -> Any:
+    return formatted(
+        values, pattern, _TEMPLATE, lambda part: _CLOCK.get(part[2], DAY), lambda part, at: to_char(at, part)
+    )
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="date_format",
@@ -234,12 +275,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             )
         ),
         row=_date_format,
+        arrow=time_kernel(_date_formats, -1),
         doc="a timestamp by a pattern with MySQL's specifiers",
     ),
     Declaration(
         name="to_char",
         signatures=signatures("timestamp,text -> text", "timestamptz,text -> text", "interval,text -> text"),
         row_of=_to_char_row,
+        arrow=time_kernel(_to_chars, 0),
         doc="a timestamp or interval by a pattern with PostgreSQL's templates",
     ),
 )

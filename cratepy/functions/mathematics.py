@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from cratepy.clock import SystemClock
 from cratepy.errors import RowDivisionByZero, RowOverflow, SQLParseError
-from cratepy.functions.arrow_kernels import checked_arithmetic, rounded_floats
+from cratepy.functions.arrow_kernels import checked_arithmetic, checked_floats, rounded_floats
 from cratepy.functions.decimals import DECIMAL_FUNCTIONS
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.texts_of_numbers import float_text
@@ -272,6 +272,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="sqrt",
+        arrow=checked_floats("sqrt"),
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["sqrt"](decimal_of(value))))
@@ -281,6 +282,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="ln",
+        arrow=checked_floats("ln"),
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["ln"](decimal_of(value))))
@@ -290,6 +292,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="log",
+        arrow=checked_floats("log10"),
         signatures=signatures("double,double -> double", "double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["log"](decimal_of(value))))

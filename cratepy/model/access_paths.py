@@ -35,7 +35,7 @@ class AccessPath(StrEnum):
     UNNESTED_ARRAYS = "unnested_arrays"
     #: A few rows are filtered, computed and counted in Python.
     FEW_ROWS = "few_rows"
-    #: The engine runs a fragment over few rows in one call. Closed: as a stream, in partitions.
+    #: The engine runs a fragment over few rows in one call. Closed: few rows take the ways that are made for many.
     SHORT_FRAGMENTS = "short_fragments"
     #: ``ORDER BY _score DESC LIMIT k``: each shard gives its best k rows.
     TOP_K = "top_k"
@@ -47,6 +47,14 @@ class AccessPath(StrEnum):
     OBJECT_PARTS = "object_parts"
     #: Blocks whose statistics rule out the filter are not read.
     BLOCK_STATISTICS = "block_statistics"
+    #: Selective comparisons with plain columns ask indexes of blocks.
+    COLUMN_INDEX = "column_index"
+    #: Filters and ORDER BY with LIMIT choose their rows before the other columns are read.
+    LATE_READING = "late_reading"
+    #: The keys of a join's small side choose the rows that scans of the other side read.
+    JOIN_FILTERS = "join_filters"
+    #: A scan that fits the memory is read whole before the engine starts. Closed: block by block, as the engine asks.
+    WHOLE_SCANS = "whole_scans"
     #: The sizes of tables decide where rows travel and which join comes first. Closed: every table may be large.
     TABLE_SIZES = "table_sizes"
     #: A search reads the copy of each shard that is nearest, or that spreads the work. Closed: the primary.

@@ -602,6 +602,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     catalog: CatalogFacts | None = None
     #: Then none of its expressions is computed on the event loop.
     calls_user_functions: bool = False
+    #: EXPLAIN ANALYZE: each node keeps what its phases did, until the handler asks.
+    is_profiled: bool = False
     #: What ``set_config`` wrote while the statement ran on its handler, and whether locally; the session takes it over afterwards.
     written_settings: dict[str, tuple[str, bool]] = {}
 

@@ -15,6 +15,8 @@ planner cuts the tree at exchanges and puts an :class:`ExchangeInput` where a br
 
 from __future__ import annotations
 
+import operator
+from collections.abc import Sequence
 from typing import Final, assert_never
 
 import msgspec
@@ -232,6 +234,14 @@ class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
     left: Relation
     right: Relation
     condition: Expression | None
+    #: How many rows the planner expects of each side: the smaller one is built into the hash table.
+    likely_rows: tuple[float, float] | None = None
+    #: The equalities name a key of one side, so there are no more pairs than the other has rows.
+    follows_key: bool = False
+
+    @property
+    def builds_right(self) -> bool:
+        return self.likely_rows is not None and self.likely_rows[1] < self.likely_rows[0]
 
 
 class Apply(msgspec.Struct, frozen=True, tag_field="$", tag="app", kw_only=True):
@@ -342,6 +352,27 @@ def children(relation: Relation) -> tuple[Relation, ...]:
             return relation.children
         case RecursiveQuery():
             return (relation.base, relation.step)
+        case _:
+            assert_never(relation)
+
+
+def with_children(relation: Relation, new: Sequence[Relation]) -> Relation:
+    """The operator over other children; itself if they are the same objects."""
+    if all(map(operator.is_, children(relation), new)):
+        return relation
+    match relation:
+        case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
+            return relation
+        case RecursiveReference() | ExchangeInput():
+            return relation
+        case Filter() | Project() | ProjectSet() | Aggregation() | WindowCalculation() | Sort() | Limit():
+            return msgspec.structs.replace(relation, child=new[0])
+        case Join() | Apply():
+            return msgspec.structs.replace(relation, left=new[0], right=new[1])
+        case SetOperation():
+            return msgspec.structs.replace(relation, children=tuple(new))
+        case RecursiveQuery():
+            return msgspec.structs.replace(relation, base=new[0], step=new[1])
         case _:
             assert_never(relation)
 

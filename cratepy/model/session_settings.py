@@ -138,9 +138,10 @@ def _rule(name: str) -> SettingDefinition:
     )
 
 
-#: In the order of SHOW ALL.
 #: Searches of a session over PostgreSQL's protocol see what it has written before.
 READ_OWN_WRITES: Final = "read_own_writes"
+#: Bytes that one fragment may take on a node; 0: as the cluster says.
+OPERATION_LIMIT: Final = "memory.operation_limit"
 #: ``error`` or ``notice``: what becomes of constraints and locks that the cluster cannot enforce.
 UNENFORCED: Final = "unenforced"
 #: ``crate`` or ``postgres``: whose types some columns of pg_catalog have.
@@ -151,6 +152,7 @@ SQL_DIALECTS: Final = (
     "crate", "athena", "bigquery", "clickhouse", "databricks", "doris", "duckdb", "hive", "mysql", "oracle", "postgres", "presto",
     "redshift", "snowflake", "spark", "sqlite", "starrocks", "teradata", "trino", "tsql",
 )  # fmt: skip
+#: In the order of SHOW ALL.
 SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(
     sorted((*_NAMED, *(_rule(name) for name in _OPTIMIZER_RULES)), key=lambda definition: definition.name)
 )

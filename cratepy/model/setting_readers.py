@@ -36,6 +36,7 @@ CLUSTER_READERS: Final[Mapping[str, str]] = {
     "cluster.routing.allocation.node_concurrent_recoveries": "cratepy.execution.replication.recoveries",
     "cluster.routing.rebalance.enable": "cratepy.cluster.balance",
     "indices.recovery.max_bytes_per_sec": "cratepy.execution.replication.recoveries",
+    "memory.operation_limit": "cratepy.server.statement_services",
 }
 #: Settings whose last words are free: filters, and values of zones that are not there yet.
 CLUSTER_READER_PREFIXES: Final[Mapping[str, str]] = {

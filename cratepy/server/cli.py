@@ -15,7 +15,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from cratepy import CRATEDB_VERSION, __version__, limits
+from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.clock import SystemClock
 from cratepy.config import load_config
 from cratepy.errors import CrateError
@@ -71,6 +71,10 @@ def _start(parsed: argparse.Namespace) -> int:
     faulthandler.enable()  # if the system ends the process, for a file that was cut, say, its last words tell where it was
     # Nothing here multiplies matrices: threads of numpy's for it would compute beside the imports, and take memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    if machine.memory_bytes(limit=config.memory_limit) <= limits.TIGHT_MEMORY_BYTES:
+        os.environ.setdefault(
+            "MIMALLOC_PURGE_DELAY", "0"
+        )  # Read by Arrow's and the engine's allocators when they are loaded.
     gc.disable()  # nothing that imports make is garbage; to look for it is a tenth of their time
     from cratepy.server.node import run_node  # takes longer than the refusal of a wrong option should
 

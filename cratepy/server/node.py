@@ -67,7 +67,7 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
     log.info(
         "%d processors, %d MiB of memory, %d file descriptors",
         machine.processors(),
-        machine.memory_bytes() // limits.MIB,
+        machine.memory_bytes(limit=config.memory_limit) // limits.MIB,
         descriptors,
     )
     try:
@@ -236,7 +236,7 @@ class _Node:
             path=own,
             spill_path=spill,
             clock=clock,
-            memory_bytes=machine.memory_bytes(),
+            memory_bytes=machine.memory_bytes(limit=config.memory_limit),
             statement_chars_max=config.statement_max_length,
             places=RepositoryPlaces(config.path_repo, config.repositories_allowed_urls),
             outside=Outside(

@@ -7,6 +7,7 @@ both the compiler and execution; listeners, signals and the order of the start a
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -72,7 +73,10 @@ class StatementServices:
         self._clock = clock
         self.store = ShardStore(path, clock=clock, files=files, memory_bytes=memory_bytes)
         self.engine = Engine(
-            memory_bytes=engine_memory_bytes(memory_bytes), spill_path=spill_path, partitions=machine.processors()
+            memory_bytes=engine_memory_bytes(memory_bytes),
+            spill_path=spill_path,
+            partitions=machine.processors(),
+            operation_limit=lambda: int(str(cluster.state.setting("memory.operation_limit") or 0)),
         )
         outside = outside or Outside()
         sequences = Sequences(cluster, self._farthest_value)
@@ -91,7 +95,7 @@ class StatementServices:
         self.row_counts = RowCounts(cluster=cluster, store=self.store)
         self._described: tuple[int, dict[RelationName, tuple[tuple[str, DataType], ...]]] = (-1, {})
         compiler = Compiler(
-            compile_text,
+            partial(compile_text, statistics=self.row_counts.statistics),
             cluster=cluster,
             fold=fold,
             clock=clock,
@@ -160,6 +164,7 @@ class StatementServices:
             new_id=self._clock.new_id,
             now_ms=self._clock.wall_ms(),
             estimates=self.row_counts.rows,
+            statistics=self.row_counts.statistics,
             busy_nodes=self.row_counts.busy_nodes,
         )
 

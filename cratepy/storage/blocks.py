@@ -45,7 +45,7 @@ def _read_null(row: int) -> None:
 class Layout:
     """The columns of a table as storage sees them: what each source is; a new one per definition."""
 
-    __slots__ = ("columns", "definition", "is_sealed", "is_synchronous", "leaves", "types")
+    __slots__ = ("columns", "definition", "indexed", "is_sealed", "is_synchronous", "leaves", "types")
 
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
@@ -62,6 +62,13 @@ class Layout:
             **{source: leaf.type for source, leaf in self.leaves.items()},
             **SYSTEM_TYPES,
         }
+        #: Sources that may get an index of their values.
+        self.indexed = frozenset(
+            source
+            for column in definition.columns
+            if column.index != "off"
+            for source in (f"c{column.oid}", *(leaf.source for leaf in subcolumns_of(column)))
+        )
         #: (name, source) of the table's columns, in their order.
         self.columns: tuple[tuple[str, str], ...] = tuple((c.name, f"c{c.oid}") for c in definition.columns)
 

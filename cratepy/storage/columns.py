@@ -18,6 +18,7 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.model import compute as pc
+from cratepy.storage.encoding import is_fixed
 
 if TYPE_CHECKING:
     from cratepy.storage.segment import Segment
@@ -49,6 +50,14 @@ class ColumnCache:
                 self.cached_bytes -= freed
         return value
 
+    def find(self, key: Any) -> Any:
+        """The value kept under ``key``, or None."""
+        with self._lock:
+            if key not in self._entries:
+                return None
+            self._entries.move_to_end(key)
+            return self._entries[key][0]
+
     def drop(self, is_dead: Callable[[Any], bool]) -> None:
         """Forget entries whose key says so: their segment is gone."""
         with self._lock:
@@ -69,7 +78,14 @@ def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | Non
 
 def taken(array: pa.Array, places: np.ndarray) -> pa.Array:
     """These rows of a column in flight."""
-    return selected_views(array, places) if array.type == pa.string_view() else array.take(places)
+    kind = array.type
+    if kind == pa.string_view():
+        return selected_views(array, places)
+    if array.null_count or not is_fixed(kind):
+        return array.take(places)
+    # Arrow's kernel takes 20 µs to begin.
+    values = np.frombuffer(array.buffers()[1], f"u{kind.byte_width}", len(array), array.offset * kind.byte_width)
+    return pa.Array.from_buffers(kind, len(places), [None, pa.py_buffer(values.take(places))], 0)
 
 
 def selected_views(array: pa.Array, live: np.ndarray) -> pa.Array:

@@ -134,6 +134,8 @@ class ColumnRange:
     maximum: Scalar = None
     #: True: only NULL can match; False: NULL cannot. A bound alone already implies the latter.
     is_null: bool | None = None
+    #: The only values between the bounds that can match; empty: all can.
+    values: frozenset[Scalar] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

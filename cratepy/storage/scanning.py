@@ -53,11 +53,9 @@ class LiveBlock:
 
     def column(self, source: str, places: np.ndarray | None = None) -> pa.Array:
         """All values in flight, or those at these places."""
+        if places is not None and (cells := self.cells(source, places)) is not None:
+            return to_arrow(cells, self.layout.type_of(source))
         try:
-            if places is not None and self._is_read_by_cell(source, len(places)):
-                kind = self.layout.type_of(source)
-                read = self.live.segment.blocks[self.index].reader(source, kind)
-                return to_arrow(list(map(read, self.stored_places(places).tolist())), kind)
             whole = _column(self.live, self.index, self.selection, source, self.layout, self.cache, self.first)
         except SegmentDamaged as error:
             raise self.damaged(error) from error
@@ -77,8 +75,15 @@ class LiveBlock:
         found: T = self.cache.get(key, lambda: make(self.column(source)))
         return found
 
-    def _is_read_by_cell(self, source: str, count: int) -> bool:
-        return count <= _CELLS_MAX and self.live.segment.blocks[self.index].has(source)
+    def cells(self, source: str, places: np.ndarray) -> list[Any] | None:
+        """SQL values, if they are few and stored as they are."""
+        stored = self.live.segment.blocks[self.index]
+        if len(places) > _CELLS_MAX or not stored.has(source):
+            return None
+        try:
+            return list(map(stored.reader(source, self.layout.type_of(source)), self.stored_places(places).tolist()))
+        except SegmentDamaged as error:
+            raise self.damaged(error) from error
 
 
 def live_blocks(core: ShardCore, ranges: Sequence[ColumnRange]) -> list[LiveBlock]:

@@ -51,7 +51,7 @@ from cratepy.storage.plain_rows import PlainRow
 from cratepy.storage.replication import ShardReplication
 from cratepy.storage.scanning import LiveBlock, live_blocks
 from cratepy.storage.scrub import scrub
-from cratepy.storage.segment import verify_segment
+from cratepy.storage.segment import Segment, verify_segment
 from cratepy.storage.shard_stats import shard_stats
 from cratepy.storage.statistics import joined_bounds
 from cratepy.storage.stored import SegmentDamaged
@@ -333,6 +333,10 @@ class Shard:
         """Live rows as of the last refresh. A node asks each of its copies every second: no file is looked at."""
         self._core.raise_if_over()
         return sum(live.live_count for live in self._core.state.segments)
+
+    def segments(self) -> list[Segment]:
+        """As of the last refresh."""
+        return [live.segment for live in self._core.state.segments]
 
     def bounds(self, source: str) -> Bounds | None:
         """Bounds of a column over what ``scan`` gives (never too narrow), from statistics; None if not known."""

@@ -126,6 +126,11 @@ class StoredBlock:
     def has(self, source: str) -> bool:
         return source in self._columns.places
 
+    def described(self, source: str) -> Piece | None:
+        """What ``meta`` says of a column; its bytes are not looked at."""
+        place = self._columns.places.get(source)
+        return None if place is None else self.pieces[place]
+
     def column(self, source: str) -> pa.Array | None:
         """The array at rest, decoded anew, or None: the column was added later, all its values are NULL."""
         place = self._columns.places.get(source)

@@ -73,8 +73,20 @@ class FakeShard:
             for i in range(0, len(values), batch_rows)
         ]
 
-    def scan(self, sources: Sequence[str], *, ranges: Sequence[object] = ()) -> list[pa.RecordBatch]:
-        return self.batches
+    def blocks(self, ranges=()):
+        return [FakeBlock(batch["c1"]) for batch in self.batches]
+
+
+class FakeBlock:
+    index = 0
+    layout = SimpleNamespace(type_of=lambda source: BIGINT)
+    live = SimpleNamespace(segment=SimpleNamespace(blocks=[SimpleNamespace(described=lambda source: None)]))
+
+    def __init__(self, values):
+        self.values, self.row_count = values, len(values)
+
+    def column(self, source, places=None):
+        return self.values if places is None else self.values.take(places)
 
 
 class FakeStore:
@@ -170,6 +182,9 @@ class FakeEngine:
     opened: list[Relation] = field(default_factory=list)
     given: int = 0
 
+    def held_bytes_max(self, context):
+        return 0
+
     def open(
         self,
         relation: Relation,
@@ -194,7 +209,7 @@ class FakeEngine:
     ) -> Iterator[tuple[int, pa.RecordBatch]]:
         names = [f"c{column.id}" for column in output_columns(relation)]
         for source in inputs:
-            for batches in source.partitions:
+            for batches in [*source.partitions, (part.read() for part in source.unread)]:
                 for batch in batches:
                     self.given += 1
                     batch = batch.rename_columns(names)

@@ -56,6 +56,8 @@ class ScanReader:
     read: Read
     sources: tuple[str | None, ...]
     best: SearchRequest | None = None
+    #: Whether no text index has a say in a shard: its blocks may be read directly then.
+    is_plain: Callable[[Shard], bool] = lambda shard: False
 
 
 def scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange] = ()) -> ScanReader:
@@ -66,21 +68,21 @@ def scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRa
     # A scan without columns still has rows; the cheapest column tells how many.
     names = sources or ("_seq_no",)
     queries = _exact_queries(scan, context)
-    if not queries:
-        return ScanReader(lambda shard: shard.scan(names, ranges=ranges), sources)
+
+    def selective_in(shard: Shard) -> tuple[TextQuery, ...]:
+        if not queries or (rows := shard.row_count()) < limits.INDEXED_SCAN_ROWS_MIN:
+            return ()
+        return tuple(query for query in queries if shard.estimate_hits(query) * _SELECTIVE <= rows)
 
     def read(shard: Shard) -> list[pa.RecordBatch]:
-        rows = shard.row_count()
-        selective: tuple[TextQuery, ...] = ()
-        if rows >= limits.INDEXED_SCAN_ROWS_MIN:
-            selective = tuple(q for q in queries if shard.estimate_hits(q) * _SELECTIVE <= rows)
+        selective = selective_in(shard)
         if not selective:
             return shard.scan(names, ranges=ranges)
         return shard.search(
             SearchRequest(queries=selective, required=len(selective), sources=names, ranges=tuple(ranges), scored=())
         )
 
-    return ScanReader(read, sources)
+    return ScanReader(read, sources, is_plain=lambda shard: not selective_in(shard))
 
 
 # --- MATCH -----------------------------------------------------------------------------------------------------------

@@ -62,6 +62,8 @@ class _Interval:
     maximum: Scalar = None
     takes_null: bool = False
     takes_values: bool = True
+    #: Of an IN.
+    values: frozenset[Scalar] = frozenset()
 
     def both(self, other: _Interval) -> _Interval:
         return _Interval(
@@ -69,6 +71,7 @@ class _Interval:
             _of_bounds(min, self.maximum, other.maximum),
             self.takes_null and other.takes_null,
             self.takes_values and other.takes_values,
+            self.values or other.values,
         )
 
     def either(self, other: _Interval) -> _Interval:
@@ -107,7 +110,7 @@ def _ranges(source: str, interval: _Interval) -> list[ColumnRange]:
         return found if interval.takes_null else [*found, ColumnRange(source, is_null=False)]
     if interval.takes_null:
         return []
-    return [ColumnRange(source, interval.minimum, interval.maximum, is_null=False)]
+    return [ColumnRange(source, interval.minimum, interval.maximum, is_null=False, values=interval.values)]
 
 
 def _has_statistics(source: str) -> bool:
@@ -202,7 +205,7 @@ class _Reader:
         if any(bound is None for bound in bounds):
             return {operand.source: _NOT_NULL}
         lows, highs = zip(*(bound for bound in bounds if bound is not None), strict=True)
-        return {operand.source: _Interval(min(lows), max(highs))}
+        return {operand.source: _Interval(min(lows), max(highs), values=frozenset(lows))}
 
     def _like(self, column: Column, pattern: Expression, escape: Sequence[Expression]) -> _Demands:
         operand = self._operand(column)

@@ -12,9 +12,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.access.index_scans import scan_reader
+from cratepy import limits
+from cratepy.execution.access.block_rows import BlockRows, block_rows, read_all, takes_all_ways
+from cratepy.execution.access.index_scans import ScanReader, scan_reader
 from cratepy.execution.access.nearest import nearest_reader
 from cratepy.execution.access.pruning import column_ranges
 from cratepy.execution.batches import batch_of
@@ -113,20 +116,38 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
         view = replace(sources.view(), speaks_for_all=len(phase.nodes) == 1)
         batch = sources.system_tables.batch(leaf.table, leaf.columns, context, view)
         return FragmentInput(columns, [[batch]])
-    return FragmentInput(columns, [_scan(leaf, phase, context, sources)])
+    return _scan(leaf, phase, context, sources)
 
 
-def _scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> list[pa.RecordBatch]:
+def _scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
     ranges = column_ranges(scan, context)
     if any(match.kind == NEAREST for match in scan.matches):
         reader = nearest_reader(scan, context, ranges, sources.engine)
     else:
         reader = scan_reader(scan, context, ranges)
-    batches: list[pa.RecordBatch] = []
-    rows = 0
+    shards, columns = list(local_shards(scan, phase, sources)), output_columns(scan)
     # With a filter the engine has to see rows before it can tell how many are enough.
     limit = scan.limit if scan.filter is None else None
-    for shard in local_shards(scan, phase, sources):
+    if not all(map(reader.is_plain, shards)):
+        return FragmentInput(columns, [_searched(scan, reader, shards, limit)])
+    parts = block_rows(scan, shards, ranges, context)
+    parts = parts if limit is None else list(_first(parts, limit))
+    given = FragmentInput(columns, [], parts)
+    is_late = given.row_count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)
+    return given if is_late and columns else FragmentInput(columns, [read_all(parts)])
+
+
+def _first(parts: Sequence[BlockRows], count: int) -> Iterator[BlockRows]:
+    for part in parts:
+        if count > 0:
+            yield part if part.row_count <= count else part.only(np.arange(count))
+        count -= part.row_count
+
+
+def _searched(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit: int | None) -> list[pa.RecordBatch]:
+    batches: list[pa.RecordBatch] = []
+    rows = 0
+    for shard in shards:
         for batch in reader.read(shard):
             if limit is not None:
                 batch = batch.slice(0, limit - rows)

@@ -336,6 +336,7 @@ async def explain(
     columns: tuple[OutputColumn, ...],
     clock: Clock,
     run: Callable[[QueryPlan], Awaitable[Result]],
+    profile: Callable[[QueryPlan], Awaitable[list[str]]],
 ) -> Result:
     """The lines of EXPLAIN; with ANALYZE the plan is run by ``run`` and its rows and time stand at the end."""
     lines: list[tuple[str, ...]] = list(plan.lines)
@@ -349,7 +350,7 @@ async def explain(
             await result.aclose()
         took_ms = (clock.monotonic() - started) * 1000
         figures = f"Execution: rows={max(result.rowcount, 0)}, total={took_ms:.3f} ms"
-        lines.append((figures,) + ("",) * (len(columns) - 1))
+        lines.append(("\n".join([figures, *await profile(plan.analyze)]),) + ("",) * (len(columns) - 1))
     return Result(columns=columns, rows=list(lines))
 
 

@@ -22,7 +22,8 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.execution.batches import batch_bytes, compact, slices
+from cratepy.cluster.streams import Batch
+from cratepy.execution.batches import batch_bytes, compact, compressed_message, slices
 from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.model.plan import Broadcast, Gather, HashPartition, Output
@@ -34,7 +35,7 @@ _T = TypeVar("_T")
 class Sender(Protocol):
     """``cluster.streams.StreamSender``."""
 
-    async def send(self, batch: pa.RecordBatch) -> None: ...
+    async def send(self, batch: Batch) -> None: ...
 
     def finish_nowait(self, error: ErrorPair | None = None) -> None: ...
 
@@ -73,6 +74,8 @@ class Outbox:
         self._senders: list[Sender | None] = list(senders)
         self._are_local = are_local
         self._workers = workers
+        self._compresses = True
+        self.bytes_sent = 0
 
     async def send(self, partition: int, batch: pa.RecordBatch) -> None:
         """Send the rows where they belong, when there is room. Raises NobodyListens, PeerUnavailable."""
@@ -86,20 +89,27 @@ class Outbox:
             case _:
                 assert_never(self._output)
         for piece in slices(batch):
-            compacted: pa.RecordBatch | None = None
+            message: pa.Buffer | None = None
             for target in targets:
                 if self._are_local[target]:
                     await self._send(target, piece)
                 else:
-                    compacted = await self._compacted(piece) if compacted is None else compacted
-                    await self._send(target, compacted)
+                    message = await self._message(piece) if message is None else message
+                    self.bytes_sent += message.size
+                    await self._send(target, (piece.schema, message))
 
-    async def _compacted(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        if batch_bytes(batch) <= limits.COMPACT_INLINE_BYTES_MAX:
-            return compact(batch)
-        return await self._workers.compute(compact, batch)
+    async def _message(self, batch: pa.RecordBatch) -> pa.Buffer:
+        """Large batches are compressed for as long as that halves them."""
+        size = batch_bytes(batch)
+        if size <= limits.COMPACT_INLINE_BYTES_MAX:
+            return compact(batch).serialize()
+        if not self._compresses or size > limits.COMPRESSED_BATCH_BYTES_MAX:
+            return await self._workers.compute(lambda: compact(batch).serialize())
+        message = await self._workers.compute(compressed_message, batch)
+        self._compresses = 2 * message.size <= size
+        return message
 
-    async def _send(self, target: int, batch: pa.RecordBatch) -> None:
+    async def _send(self, target: int, batch: Batch) -> None:
         sender = self._senders[target]
         if sender is None:
             return

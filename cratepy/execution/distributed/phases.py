@@ -30,11 +30,13 @@ from cratepy.errors import (
     error_to_wire,
     first_cause,
 )
+from cratepy.execution.access.narrowing import narrowed
 from cratepy.execution.access.sources import Leaf, LocalSources, leaves, read_leaf
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.exchange import Receiver, Streams, collect_all, outbox, pass_on, stream_key
 from cratepy.execution.distributed.passing import Passer, passing
+from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.distributed.runs import Run
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.unroutable import node_lost, node_stops, unroutable_error
@@ -46,11 +48,13 @@ from cratepy.execution.local_view import LocalView
 from cratepy.execution.running import run as run_operators
 from cratepy.model.plan import HashPartition, Phase
 from cratepy.model.relations import (
+    Aggregation,
     ExchangeInput,
     ExternalScan,
     Join,
     Relation,
     Scan,
+    Sort,
     SystemScan,
     children,
     output_columns,
@@ -80,6 +84,7 @@ class NodeParts:
     spill_path: Path
     name_of: Callable[[str], str]
     external: ExternalData
+    profiles: Profiles = field(default_factory=Profiles)
     clock: Clock = field(default_factory=SystemClock)
     exchange_memory_bytes: int = limits.EXCHANGE_MEMORY_BYTES_MAX
     phase_values_here_max: int = limits.PHASE_VALUES_HERE_MAX
@@ -151,9 +156,13 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
         operation = stack.enter_context(
             parts.jobs.operation(run.job_id, operation_name(phase.relation), stopped_by=lambda: run.error)
         )
+        if run.plan.context.is_profiled:
+            title = f"Phase {phase.id} on {parts.name_of(parts.node_id)}"
+            stack.enter_context(parts.profiles.measuring(title, operation, parts.clock))
         receivers = _accept(phase, run, parts, stack)
         if phase.output is None:
             assert deliver is not None, "the last phase runs on the handler"
+            deliver = _counting(deliver, operation)
             plan = passing(phase.relation)
             if plan is not None:
                 passer = Passer(plan, run.plan.context, deliver)
@@ -172,7 +181,7 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
                 return True
             inputs = await _inputs(phase, run, parts, receivers, operation, stack)
             run.is_drained = True
-            await _compute(phase, run, parts, inputs, lambda _, batch: deliver(batch))
+            await _compute(phase, run, parts, inputs, operation, lambda _, batch: deliver(batch))
             return True
         inputs = await _inputs(phase, run, parts, receivers, operation, stack)
         async with outbox(
@@ -187,10 +196,20 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
 
             async def send(partition: int, batch: pa.RecordBatch) -> bool:
                 await box.send(partition, batch)
+                operation.rows_given += batch.num_rows
+                operation.bytes_sent = box.bytes_sent
                 return True
 
-            await _compute(phase, run, parts, inputs, send)
+            await _compute(phase, run, parts, inputs, operation, send)
         return True
+
+
+def _counting(deliver: Deliver, operation: Operation) -> Deliver:
+    def counted(batch: pa.RecordBatch) -> Awaitable[bool]:
+        operation.rows_given += batch.num_rows
+        return deliver(batch)
+
+    return counted
 
 
 def _accept(phase: Phase, run: Run, parts: NodeParts, stack: contextlib.ExitStack) -> dict[int, list[Receiver]]:
@@ -228,6 +247,10 @@ async def _inputs(
     inputs = []
     for leaf in wanted:
         if isinstance(leaf, ExternalScan):
+            # Of rows that are only passed on people expect the order of the file, which several threads would lose.
+            if _is_aggregated(phase.relation) and (groups := await parts.external.row_groups(leaf, run.plan.context)):
+                inputs.append(FragmentInput(output_columns(leaf), [], groups, is_slow=True))
+                continue
             buffer = _buffer(parts, operation, stack)
             await parts.external.read(leaf, run.plan.context, buffer.add)
             inputs.append(FragmentInput(output_columns(leaf), [await buffer.batches()]))
@@ -250,6 +273,10 @@ def _buffer(parts: NodeParts, operation: Operation, stack: contextlib.ExitStack)
     )
     stack.callback(buffer.close)
     return buffer
+
+
+def _is_aggregated(relation: Relation) -> bool:
+    return isinstance(relation, Aggregation | Sort) or any(map(_is_aggregated, children(relation)))
 
 
 def _reads_system_tables(relation: Relation) -> bool:
@@ -275,10 +302,13 @@ async def _compute(
     run: Run,
     parts: NodeParts,
     inputs: Sequence[FragmentInput],
+    operation: Operation,
     take: Callable[[int, pa.RecordBatch], Awaitable[bool]],
 ) -> None:
     """Run the fragment and give its batches to ``take`` until that returns False."""
     context = run.plan.context
+    relation, inputs = await narrowed(phase.relation, inputs, context, engine=parts.engine, workers=parts.workers)
+    operation.rows_read = sum(given.row_count for given in inputs)
     partition_by: tuple[int, ...] = ()
     partition_count = 1
     if isinstance(phase.output, HashPartition):
@@ -286,7 +316,7 @@ async def _compute(
         partition_count = len(run.phase(phase.output.phase).nodes)
     if partition_count == 1:
         ran = await run_operators(
-            phase.relation,
+            relation,
             inputs,
             context,
             engine=parts.engine,
@@ -301,9 +331,7 @@ async def _compute(
                 if batch.num_rows > 0 and not await take(0, batch):
                     return
             return
-    fragment = parts.engine.open(
-        phase.relation, inputs, context, partition_by=partition_by, partition_count=partition_count
-    )
+    fragment = parts.engine.open(relation, inputs, context, partition_by=partition_by, partition_count=partition_count)
     async with fragment:
         while (item := await fragment.receive()) is not None:
             partition, batch = item

@@ -73,6 +73,7 @@ class QueryRunner:
         self.key_reads.register()
         self._counts.register()
         self._others.register()
+        self._parts.profiles.register(self._cluster)
         self._participation.start(nursery)
 
     def stop(self) -> None:
@@ -180,7 +181,7 @@ class QueryRunner:
 
     async def _run_short(self, run: Run) -> Ran:
         """The answer of a query that is one short phase on this node; without one its inputs are kept in the run."""
-        if len(run.plan.phases) != 1:
+        if len(run.plan.phases) != 1 or run.plan.context.is_profiled:
             return Ran()
         phase = run.plan.phases[0]
         assert phase.nodes == (self._parts.node_id,), "the last phase runs on the handler"

@@ -18,17 +18,21 @@ from typing import TYPE_CHECKING, Any, Final
 import pyarrow as pa
 import trio
 
+from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.decorrelate import without_subqueries
 from cratepy.execution.engine.expressions import Text
-from cratepy.execution.engine.inputs import ROW_MARKER, FragmentInput, Series, bind
+from cratepy.execution.engine.inputs import ROW_MARKER, FragmentInput, Series, bind, unread_bytes
 from cratepy.execution.engine.kernels import BatchTooLarge, Notes, encoded, weighed
+from cratepy.execution.engine.measures import FRAMES
 from cratepy.execution.engine.render import Renderer
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
 from cratepy.execution.engine.substitution import substituted
+from cratepy.execution.engine.trees import nodes
 from cratepy.functions.evaluate import children, value_of
+from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, arrow_type, from_arrow
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.plan import StatementContext
@@ -44,6 +48,7 @@ from cratepy.model.relations import (
     output_columns,
 )
 from cratepy.model.relations import children as relation_children
+from cratepy.model.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
@@ -56,6 +61,11 @@ _ONE_PARTITION_ROWS_MAX: Final = 16_384
 #: Up to so many rows evaluate() computes in Python; DataFusion needs a millisecond to start.
 _PYTHON_ROWS_MAX: Final = 256
 _BATCH_ROWS: Final = 8_192
+#: Fewer batches wake threads less often, and each of a streamed input takes the interpreter's lock.
+_LONG_BATCH_ROWS: Final = 32_768
+#: What spills holds many batches at once, so with a small pool they have to be short.
+_POOL_BYTES_A_ROW: Final = 16 * limits.KIB
+_SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 #: DataFusion's parser refuses deeper SQL (its default is 50). Each of our operators is a level of the rendered text, and
 #: joined-in subqueries repeat their left side, so that the nesting of what people write says little.
 _SQL_NESTING_MAX: Final = 400
@@ -89,19 +99,24 @@ def _next_way(ways: list[_Way], error: BaseException) -> bool:
     tried = ways.pop(0)
     if failures.is_batch_too_large(error):
         ways[:] = [way for way in _BATCH_ROWS_OF if tried not in _BATCH_ROWS_OF or way.value > tried.value]
-    elif not failures.is_exhausted(error):
+    elif not failures.is_exhausted(error) or tried in _BATCH_ROWS_OF:
         return False
     return bool(ways)
 
 
 @dataclass(frozen=True, slots=True)
 class _SessionKind:
-    """What differs between the engine's sessions; the number of kinds with the usual batches is six."""
+    """What differs between the engine's sessions."""
 
     partitions: int
     batch_rows: int
     way: _Way
     has_union: bool
+    #: The built sides of all joins are so small that one thread builds each for all.
+    has_small_builds: bool = False
+    has_chosen_sides: bool = False
+    #: Of a statement with a pool of its own; else 0.
+    memory_bytes: int = 0
 
 
 @dataclass(slots=True)
@@ -120,21 +135,27 @@ class _Fragment:
         """The planned text; once."""
         frame = self.session.sql(self.sql, param_values=self.text.parameters)
         self.release()
+        if (measured := FRAMES.get()) is not None:
+            measured.append(frame)
         return frame
 
 
 class Engine:
     """One per node. ``open`` and ``run_small`` are for trio tasks, ``evaluate`` for any thread."""
 
-    def __init__(self, *, memory_bytes: int, spill_path: Path, partitions: int) -> None:
+    def __init__(
+        self, *, memory_bytes: int, spill_path: Path, partitions: int, operation_limit: Callable[[], int] = lambda: 0
+    ) -> None:
         assert memory_bytes > 0
         assert partitions > 0
         spill_path.mkdir(parents=True, exist_ok=True)
         self._memory_bytes = memory_bytes
         self._partitions = partitions
         self._spill_path = spill_path
-        self._spilling_runtime: RuntimeEnvBuilder | None = None
-        self._parallel_runtime: RuntimeEnvBuilder | None = None
+        self._operation_limit = operation_limit
+        self._pools: dict[bool, RuntimeEnvBuilder] = {}
+        self._heavy_turns = trio.CapacityLimiter(max(2, memory_bytes // limits.HEAVY_FRAGMENT_BYTES))
+        self._spilling_turn = trio.CapacityLimiter(1)
         self._loop: LoopThread | None = None
         self._lock = threading.Lock()
         self._idle: dict[_SessionKind, list[SessionContext]] = {}
@@ -182,11 +203,19 @@ class Engine:
         def restart(error: BaseException) -> Callable[[], Any] | None:
             return start if notes.error is None and _next_way(ways, error) else None
 
+        first_way, is_heavy = ways[0], sum(one.row_count for one in inputs) > limits.HEAVY_FRAGMENT_ROWS
+
+        def turn() -> trio.CapacityLimiter | None:
+            if ways[0] is not first_way:
+                return self._spilling_turn
+            return self._heavy_turns if is_heavy else None
+
         ids = [column.id for column in output_columns(relation)]
         return FragmentStream(
             loop_of=self._loop_thread,
             start=start,
             restart=restart,
+            turn=turn,
             translate=lambda error: self._translated(error, notes, context),
             stop=notes.stop,
             partition_keys=tuple(ids.index(key) for key in partition_by),
@@ -280,13 +309,36 @@ class Engine:
     ) -> _Fragment:
         bound, inputs = bind(relation, given, context)
         flat = without_subqueries(bound)
-        text = Text(context, notes, self._memory_bytes)
+        memory_bytes = self._memory_of(context)
+        text = Text(context, notes, memory_bytes)
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)
-        sql = Renderer(text, guard).sql(flat)
+        sql = Renderer(text, guard, gathers_sides=way is _Way.MERGING).sql(flat)
         series_check = guard.number_check() if any(isinstance(one, Series) for one in inputs) else ""
         partitions = self._partitions if way is _Way.PARALLEL else 1
         batch_rows = min(guard.batch_rows, _BATCH_ROWS_OF.get(way, _BATCH_ROWS))
-        kind = _SessionKind(partitions, batch_rows, way, _has_union(flat))
+        if (
+            way is _Way.PARALLEL
+            and batch_rows == _BATCH_ROWS
+            and not text.kernels
+            and memory_bytes >= limits.ENGINE_MEMORY_BYTES
+        ):
+            batch_rows = _LONG_BATCH_ROWS
+        if way is not _Way.PARALLEL:
+            batch_rows = min(batch_rows, max(_BATCH_ROWS_OF[_Way.NARROW], memory_bytes // _POOL_BYTES_A_ROW))
+        sides = [node.likely_rows for node in nodes(flat) if isinstance(node, Join)]
+        # If memory was exhausted the planner may have been wrong, and the engine sees how many rows there are.
+        is_chosen = bool(sides) and way is _Way.PARALLEL and all(sides)
+        kind = _SessionKind(
+            partitions,
+            batch_rows,
+            way,
+            _has_union(flat),
+            has_small_builds=is_chosen and all(min(rows) <= _SHARED_BUILD_ROWS_MAX for rows in sides if rows),
+            has_chosen_sides=is_chosen,
+            memory_bytes=memory_bytes if memory_bytes < self._memory_bytes else 0,
+        )
+        room = self.held_bytes_max(context) if is_open(AccessPath.WHOLE_SCANS, context.settings) else -1
+        is_reusable = not series_check and not kind.memory_bytes
         session = self._session(kind)
         for kernel in text.kernels:
             session.register_udf(kernel)
@@ -295,32 +347,50 @@ class Engine:
         for number, one in enumerate(inputs):
             if isinstance(one, Series):
                 session.sql(f"CREATE VIEW i{number} AS {_series_sql(one, series_check)}")
+            elif (one.unread and (unread_bytes(one) > room or one.is_slow)) or (way is _Way.MERGING and one.columns):
+                from cratepy.execution.engine.streamed import register_streamed
+
+                may_spill = way is not _Way.PARALLEL
+                rows = batch_rows if batch_rows < _BATCH_ROWS or may_spill else _LONG_BATCH_ROWS
+                register_streamed(
+                    session, f"i{number}", one, notes, partitions=partitions, batch_rows=rows, compacts=may_spill
+                )
+                is_reusable = False
             else:
-                session.register_record_batches(f"i{number}", self._spread(one, partitions, _BATCH_ROWS_OF.get(way)))
+                room -= unread_bytes(one)
+                read = FragmentInput(one.columns, [*one.partitions, [notes.guarded(part.read) for part in one.unread]])
+                session.register_record_batches(f"i{number}", self._spread(read, partitions, _BATCH_ROWS_OF.get(way)))
 
         def release() -> None:
-            if not series_check:
+            if is_reusable:
                 self._put_back(session, kind, tables=len(inputs), kernels=len(text.kernels))
                 for function in text.window_functions:
                     session.deregister_udwf(function.name)
 
         return _Fragment(session, sql, text, notes, arrow_schema(output_columns(relation)), release)
 
-    def _environment(self, way: _Way) -> RuntimeEnvBuilder:
+    def held_bytes_max(self, context: StatementContext) -> int:
+        """What the inputs of a fragment may take when they are read whole."""
+        return min(self._memory_of(context) // 4, limits.COLUMN_CACHE_BYTES_MAX)
+
+    def _memory_of(self, context: StatementContext) -> int:
+        """The node's pool, or less by ``memory.operation_limit`` of the session or of the cluster."""
+        asked = int(str(context.settings.get(OPERATION_LIMIT, 0))) or self._operation_limit()
+        return (
+            min(max(asked, limits.OPERATION_MEMORY_BYTES_MIN), self._memory_bytes) if asked > 0 else self._memory_bytes
+        )
+
+    def _environment(self, kind: _SessionKind) -> RuntimeEnvBuilder:
         """One pool is for fragments that run side by side, one as large for those that may spill."""
         # Imported at the first use: a node that is only written to and read by key never needs it.
         from datafusion import RuntimeEnvBuilder
 
-        with self._lock:
-            if way is _Way.PARALLEL:
-                if self._parallel_runtime is None:
-                    builder = RuntimeEnvBuilder().with_disk_manager_disabled()
-                    self._parallel_runtime = builder.with_greedy_memory_pool(self._memory_bytes)
-                return self._parallel_runtime
-            if self._spilling_runtime is None:
-                builder = RuntimeEnvBuilder().with_disk_manager_specified(str(self._spill_path))
-                self._spilling_runtime = builder.with_fair_spill_pool(self._memory_bytes)
-            return self._spilling_runtime
+        size, may_spill = kind.memory_bytes or self._memory_bytes, kind.way is not _Way.PARALLEL
+        if may_spill:
+            made = RuntimeEnvBuilder().with_disk_manager_specified(str(self._spill_path)).with_fair_spill_pool(size)
+        else:
+            made = RuntimeEnvBuilder().with_disk_manager_disabled().with_greedy_memory_pool(size)
+        return made if kind.memory_bytes else self._pools.setdefault(may_spill, made)
 
     def _session(self, kind: _SessionKind) -> SessionContext:
         """A session without tables and kernels, used before if there is one: making one takes as long as planning."""
@@ -330,24 +400,47 @@ class Engine:
             return self._idle[kind].pop()
         config = (
             SessionConfig()
-            .with_target_partitions(kind.partitions)
+            .with_target_partitions(2 if kind.way is _Way.MERGING else kind.partitions)
             .with_batch_size(kind.batch_rows)
             .set("datafusion.sql_parser.dialect", "PostgreSQL")
             .set("datafusion.sql_parser.recursion_limit", str(_SQL_NESTING_MAX))
             .set("datafusion.optimizer.prefer_hash_join", "false" if kind.way is _Way.MERGING else "true")
+            .set("datafusion.optimizer.join_reordering", "false" if kind.has_chosen_sides else "true")
+            .set("datafusion.optimizer.repartition_joins", "false" if kind.has_small_builds else "true")
+            # Whole numbers find their partners in an array instead of a hash table, also if they are sparse.
+            .set("datafusion.execution.perfect_hash_join_min_key_density", "0.02" if kind.has_small_builds else "0.15")
+            .set(
+                "datafusion.execution.perfect_hash_join_small_build_threshold",
+                "262144" if kind.has_small_builds else "1024",
+            )
+            # They reach only scans of files, and take time to make.
+            .set("datafusion.optimizer.enable_join_dynamic_filter_pushdown", "false")
+            .set(
+                "datafusion.execution.sort_spill_reservation_bytes",
+                str(min(10 * limits.MIB, (kind.memory_bytes or self._memory_bytes) // 32)),
+            )
             # Sorting the branches of a union each for itself fails at planning if a key is constant in one of them.
             .set("datafusion.optimizer.repartition_sorts", "false" if kind.has_union else "true")
             # `x IS TRUE` is never NULL for the planner and may be for what it plans; both are right about the rows.
             .set("datafusion.execution.skip_physical_aggregate_schema_check", "true")
         )
-        return SessionContext(config, self._environment(kind.way))
+        if kind.way is _Way.MERGING:
+            # It joins by merging only in several partitions. Nothing else is spread, so each repartitioning has one input.
+            for option in (
+                "enable_round_robin_repartition",
+                "repartition_aggregations",
+                "repartition_windows",
+                "repartition_file_scans",
+            ):
+                config = config.set(f"datafusion.optimizer.{option}", "false")
+        return SessionContext(config, self._environment(kind))
 
     def _put_back(self, session: SessionContext, kind: _SessionKind, *, tables: int, kernels: int) -> None:
         for number in range(tables):
             session.deregister_table(f"i{number}")
         for number in range(kernels):
             session.deregister_udf(f"k{number + 1}")
-        if kind.batch_rows == _BATCH_ROWS:
+        if kind.batch_rows >= _BATCH_ROWS:
             idle = self._idle.setdefault(kind, [])
             if len(idle) < _IDLE_SESSIONS_MAX:
                 idle.append(session)
@@ -372,7 +465,9 @@ class Engine:
     def _translated(self, error: BaseException, notes: Notes, context: StatementContext) -> CrateError:
         if notes.is_stopped and not isinstance(error, CrateError):
             return failures.killed(context.job_id)
-        return failures.translated(error, noted=notes.error, job_id=context.job_id, memory_bytes=self._memory_bytes)
+        return failures.translated(
+            error, noted=notes.error, job_id=context.job_id, memory_bytes=self._memory_of(context)
+        )
 
 
 def _series_sql(series: Series, check: str) -> str:

@@ -11,6 +11,7 @@ of :mod:`cratepy.functions`.
 from __future__ import annotations
 
 import itertools
+import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import field
@@ -29,6 +30,7 @@ from cratepy.execution.engine.kernels import (
     as_udf,
     encoded,
     fallback_kernel,
+    once_for_equal_rows,
     row_kernel,
     user_kernel,
     weight,
@@ -339,6 +341,8 @@ def _call(expression: Call, text: Text) -> str:
         return _null_safe(expression, arguments, template)
     if expression.function == "date_trunc" and len(types) == 2:
         template = _truncation(expression, arguments, text)
+    if expression.function == "regexp_replace" and len(types) == 3:
+        template = _first_replaced(expression, text)
     if template is not None and expression.function in _PATTERNS and not _is_good_pattern(expression, text):
         template = None
     if template is not None:
@@ -456,6 +460,32 @@ def _truncation(expression: Call, arguments: list[str], text: Text) -> str | Non
     return f"CASE WHEN {timestamps} BETWEEN {first} AND {last} THEN {native} ELSE {ours} END"
 
 
+#: Patterns that Rust's regex reads as we do: characters, simple classes, groups, and repetitions of anything but groups.
+_COMMON_PATTERN: Final = re.compile(
+    r"(?:(?:[\w ./:,;=@#%&'-]|\\[.?*+()|\[\]]|\[\^?(?:\w-\w|[\w ./:,;=@#%?])++\])(?:[*+?]\??)?|\((?:\?:)?|\)\??|[|^$])++",
+    re.ASCII,
+)
+_COMMON_CHARS_MAX: Final = 200
+
+
+def _first_replaced(expression: Call, text: Text) -> str | None:
+    """The engine's regexp_replace for texts of one line, if pattern and replacement are known and mean the same there."""
+    match expression.arguments:
+        case (Column(), Literal(str() as pattern), Literal(str() as new)) if len(pattern + new) <= _COMMON_CHARS_MAX:
+            if not _COMMON_PATTERN.fullmatch(pattern) or not re.fullmatch(r"[^$\\]*(\$1(?!\d))?[^$\\]*", new):
+                return None
+        case _:
+            return None
+    try:
+        if re.compile(pattern).groups < new.count("$"):
+            return None
+    except re.error:
+        return None
+    native = f"regexp_replace({{0}}, {{1}}, {literal(new.replace('$1', '${1}'), TEXT, text)})"
+    ours = _kernel_call(expression.function, (TEXT,) * 3, TEXT, ["{args}"], text)
+    return f"CASE WHEN contains({{0}}, chr(10)) THEN {ours} ELSE {arrow_cast(native, TEXT)} END"
+
+
 def _waited(expression: Call, text: Text) -> str:
     """pg_sleep waits while the fragment is prepared: there it blocks a worker thread of ours, none of the engine's."""
     seconds = value_of(expression.arguments[0], NO_COLUMNS, text.context)
@@ -479,7 +509,13 @@ def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, argum
         if not types:
             return lambda counter: encoded([compute() for _ in range(len(counter))], result)
         slow = row_kernel(compute, types, result, text.notes, takes_null=declaration.takes_null)
-        return slow if fast is None else fallback_kernel(fast, slow)
+        kernel = slow if fast is None else fallback_kernel(fast, slow)
+        is_slow = fast is None or declaration.is_costly
+        return (
+            once_for_equal_rows(kernel)
+            if is_slow and declaration.is_deterministic and result.element is None
+            else kernel
+        )
 
     is_changing = not declaration.is_deterministic and not declaration.takes_context
     inputs = arrow_types(types) if types else [pa.float64()]

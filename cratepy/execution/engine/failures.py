@@ -88,5 +88,5 @@ def killed(job_id: str) -> JobKilled:
 def exhausted(job_id: str, memory_bytes: int) -> CircuitBreaking:
     return CircuitBreaking(
         f"Allocating memory for job {job_id} failed: the statement needs more than the limit of {memory_bytes} bytes "
-        "(engine memory)"
+        "(engine memory: see the settings memory.limit and memory.operation_limit)"
     )

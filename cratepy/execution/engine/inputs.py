@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, assert_never
+from typing import Any, Final, Protocol, assert_never
 
 import msgspec
 import pyarrow as pa
@@ -56,16 +56,33 @@ TABLE_FUNCTION_ROWS_MAX: Final = 20_000_000
 SERIES_ROWS_MAX: Final = 100_000
 
 
+class Unread(Protocol):
+    """Rows that can be read later, on any thread, and more than once."""
+
+    @property
+    def row_count(self) -> int: ...
+
+    def memory_bytes(self) -> int:
+        """About what they take when they are read."""
+
+    def read(self) -> pa.RecordBatch: ...
+
+
 @dataclass(frozen=True, slots=True)
 class FragmentInput:
     """Rows for one leaf: the columns (fields ``c<id>``) and, for each partition, its batches."""
 
     columns: tuple[OutputColumn, ...]
     partitions: list[list[pa.RecordBatch]]
+    #: Instead of the batches.
+    unread: Sequence[Unread] = ()
+    #: Reading them is much of the work, so the engine's threads should share it.
+    is_slow: bool = False
 
     @property
     def row_count(self) -> int:
-        return sum(batch.num_rows for partition in self.partitions for batch in partition)
+        here = sum(batch.num_rows for partition in self.partitions for batch in partition)
+        return here + sum(part.row_count for part in self.unread)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +100,14 @@ class Series:
 
 
 EngineInput = FragmentInput | Series
+
+
+def unread_bytes(given: EngineInput) -> int:
+    """About what the input will take when it is read, by its largest part."""
+    if isinstance(given, Series) or not given.unread:
+        return 0
+    largest = max(given.unread, key=lambda part: part.row_count)
+    return largest.memory_bytes() * given.row_count // max(1, largest.row_count)
 
 
 class _Binder:

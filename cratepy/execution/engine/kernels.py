@@ -10,12 +10,17 @@ from __future__ import annotations
 import decimal
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CrateError, RowOverflow
+from cratepy.execution.batches import batch_bytes
+from cratepy.execution.engine.partitioning import take
+from cratepy.functions.arrow_kernels import is_repeated, value_codes
 from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.types import DataType, decimal_digits
@@ -23,6 +28,7 @@ from cratepy.model.types import DataType, decimal_digits
 if TYPE_CHECKING:
     from datafusion import ScalarUDF
 
+_REPEATING_ROWS_MIN: Final = 256
 _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 
 
@@ -41,6 +47,17 @@ class Notes:
 
     def stop(self) -> None:
         self._stop.set()
+
+    def guarded(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """A call that the engine makes: only while the fragment is wanted, and its error is noted."""
+        if self.is_stopped:
+            raise Stopped
+        try:
+            return function(*arguments)
+        except CrateError as error:
+            if self.error is None:
+                self.error = error
+            raise
 
     def wait(self, seconds: float) -> None:
         """Wait on a worker thread, not longer than the fragment is wanted. Raises Stopped."""
@@ -139,6 +156,30 @@ def row_kernel(
     return kernel
 
 
+def once_for_equal_rows(kernel: Callable[..., Any]) -> Callable[..., Any]:
+    """A slow kernel computed for each different value only, where one argument varies. Values of machine data repeat."""
+
+    def shortened(*arrays: Any) -> Any:
+        # Floats are equal and not the same: 0.0 and -0.0.
+        if len(arrays[0]) < _REPEATING_ROWS_MIN or any(
+            pa.types.is_nested(a.type) or pa.types.is_floating(a.type) or a.type == pa.null() for a in arrays
+        ):
+            return kernel(*arrays)
+        varying = [array for array in arrays if not is_repeated(array)] or arrays[:1]
+        if len(varying) > 1:
+            return kernel(*arrays)
+        codes = value_codes(varying[0]).dictionary_encode("encode")
+        places = codes.indices.to_numpy()
+        rows: np.ndarray = np.empty(len(codes.dictionary), np.int64)
+        rows[places] = np.arange(len(places))
+        found = take(kernel(*(take(array, rows) for array in arrays)), places)
+        if (size := batch_bytes(pa.record_batch([found], ["found"]))) > limits.KERNEL_BATCH_BYTES_MAX:
+            raise BatchTooLarge(f"{size} bytes in {len(found)} rows")
+        return found
+
+    return shortened
+
+
 def user_kernel(function: UserFunction, notes: Notes) -> Callable[..., Any]:
     """Its process is killed when the fragment is stopped. Without parameters it is given a column that counts the rows."""
     from cratepy.functions.sandbox.calls import call_function
@@ -170,17 +211,9 @@ def as_udf(
     """The kernel as a function of the engine; ``arguments`` and ``result`` are Arrow types."""
     from datafusion import udf  # as late as the engine's session
 
-    def guarded(*arrays: Any) -> Any:
-        if notes.is_stopped:
-            raise Stopped
-        try:
-            return kernel(*arrays)
-        except CrateError as error:
-            if notes.error is None:
-                notes.error = error
-            raise
-
-    return udf(guarded, list(arguments), result, "volatile" if is_volatile else "immutable", name)
+    return udf(
+        partial(notes.guarded, kernel), list(arguments), result, "volatile" if is_volatile else "immutable", name
+    )
 
 
 def arrow_types(types: Sequence[DataType]) -> list[Any]:

@@ -66,6 +66,13 @@ _JOINS = {
     "semi": "LEFT SEMI JOIN",
     "anti": "LEFT ANTI JOIN",
 }
+#: With the sides exchanged: the engine builds the left one.
+_MIRRORED_JOINS = _JOINS | {
+    "left": "RIGHT JOIN",
+    "right": "LEFT JOIN",
+    "semi": "RIGHT SEMI JOIN",
+    "anti": "RIGHT ANTI JOIN",
+}
 #: More rows than there are.
 _ALL_ROWS: Final = 2**63 - 1
 _SET_WORDS = {"union_all": "UNION ALL", "union": "UNION", "intersect": "INTERSECT", "except": "EXCEPT"}
@@ -101,7 +108,9 @@ class Renderer:
     ``guard`` says where the checks stand by which a join can be stopped.
     """
 
-    def __init__(self, text: Text, guard: JoinGuard) -> None:
+    def __init__(self, text: Text, guard: JoinGuard, *, gathers_sides: bool = False) -> None:
+        """``gathers_sides``: each side of a join is brought into one partition, by a limit."""
+        self._gathers_sides = gathers_sides
         self._text = text
         self._guard = guard
         self._aliases = 0
@@ -318,9 +327,12 @@ class Renderer:
             left_ids = frozenset(column.id for column in output_columns(relation.left))
             written = guarded_join(operands(relation.condition, "op_and"), left_ids, self._text.may_fail)
             conditions.extend(render(condition, self._text) for condition in written)
+        words = _JOINS
+        if relation.builds_right:
+            left, right, words = right, left, _MIRRORED_JOINS
         if conditions:
             kind = "inner" if relation.kind == "cross" else relation.kind
-            source = f"{left} {_JOINS[kind]} {right} ON {joined(conditions)}"
+            source = f"{left} {words[kind]} {right} ON {joined(conditions)}"
         else:
             source = f"{left} CROSS JOIN {right}"
         shown = ", ".join(f"c{column.id}" for column in columns) or "1 AS none"
@@ -334,6 +346,8 @@ class Renderer:
             if not select.is_plain:
                 select = self._wrapped(select)
             select.checks.append(check)
+        if self._gathers_sides and not select.limit:
+            select.limit = f"LIMIT {_ALL_ROWS}"
         source = self._nested(select)
         constants = constant_columns(relation) if may_be_missing else {}
         if not constants:

@@ -4,7 +4,7 @@ The engine's operators end when their stream is dropped, but only at points wher
 equality and joins of many to many seldom reach (apache/datafusion issue 19358). What ends them is a kernel that raises:
 
 * A join with an equality evaluates its condition for each chunk of pairs: a check of both sides stands first in it
-  (4 ns a row).
+  (4 ns a row), unless the join follows a key and so makes few pairs.
 * In a join without one such a check costs ten times the join. There it stands in front of both sides instead, and
   batches are so small that the pairs made between two checks are few.
 * If even the smaller side is too large for that, the check goes into the condition all the same: such a join takes hours.
@@ -85,7 +85,9 @@ class JoinGuard:
 
     def checks(self, join: Join) -> Checks:
         left, right = output_columns(join.left), output_columns(join.right)
-        pairs = self._check(left[0], right[0]) if left and right else None
+        if join.follows_key:
+            return Checks()
+        pairs = self._check(_no_key(left, join), _no_key(right, join)) if left and right else None
         if not _is_loop(join) or self._wanted_batch_rows(join) < _BATCH_ROWS_MIN:
             return Checks(pairs=pairs)
         return Checks(
@@ -134,6 +136,13 @@ class JoinGuard:
         if isinstance(relation.count, Literal) and isinstance(relation.count.value, int):
             return min(rows, relation.count.value)
         return rows
+
+
+def _no_key(columns: Sequence[OutputColumn], join: Join) -> OutputColumn:
+    """Of a check of a key the engine infers one of the other side's key, and makes that for all of its rows."""
+    equalities = [part for part in conjuncts(join.condition) if _is_equality(part, join)]
+    keys = {part.id for equality in equalities for part in subexpressions(equality) if isinstance(part, Column)}
+    return min(columns, key=lambda column: (column.id in keys, not column.type.is_integer))
 
 
 def _cover(relation: Relation) -> list[OutputColumn]:

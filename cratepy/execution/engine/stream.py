@@ -41,6 +41,7 @@ class FragmentStream:
         loop_of: Callable[[], LoopThread],
         start: Callable[[], Any],
         restart: Callable[[BaseException], Callable[[], Any] | None],
+        turn: Callable[[], trio.CapacityLimiter | None],
         translate: Callable[[BaseException], CrateError],
         stop: Callable[[], None],
         partition_keys: tuple[int, ...],
@@ -50,6 +51,8 @@ class FragmentStream:
         self._loop: LoopThread | None = None
         self._start = start
         self._restart = restart
+        self._next_turn = turn
+        self._turn: trio.CapacityLimiter | None = None
         self._translate = translate
         self._stop = stop
         self._keys = partition_keys
@@ -75,10 +78,14 @@ class FragmentStream:
         def begin() -> tuple[LoopThread, Any]:
             return self._loop_of(), start()
 
+        self._end_turn()
+        if (turn := self._next_turn()) is not None:
+            await turn.acquire_on_behalf_of(self)
+            self._turn = turn
         try:
             loop, stream = await trio.to_thread.run_sync(begin, abandon_on_cancel=True)
         except trio.Cancelled:
-            self._stop()
+            self.close()
             raise
         except BaseException as error:
             self._error, self._is_done = _bare(error), True
@@ -95,6 +102,7 @@ class FragmentStream:
     def close(self) -> None:
         """Stop the fragment; what it does is over within a tenth of a second."""
         self._is_left = True
+        self._end_turn()
         self._stop()
         self._ready.clear()
         if self._cancel is not None:
@@ -106,6 +114,7 @@ class FragmentStream:
             if self._ready:
                 item = self._ready.popleft()
                 self._has_given = True
+                self._end_turn()
                 assert self._loop is not None, "it gave something"
                 self._loop.call(self._make_room)
                 return item
@@ -116,6 +125,12 @@ class FragmentStream:
                 continue
             await self._wakeup.wait()
             self._wakeup = trio.Event()
+
+    def _end_turn(self) -> None:
+        """With the first batch: most of the work is done then, and from there on a slow client sets the pace."""
+        if self._turn is not None:
+            self._turn.release_on_behalf_of(self)
+            self._turn = None
 
     async def _fail(self, error: BaseException) -> None:
         """Run the fragment another way if there is one and nothing was given yet; else raise."""

@@ -110,7 +110,7 @@ def opened(file: SourceFile) -> Iterator[IO[bytes]]:
         raise BadCopyFileFormat(str(error)) from error
 
 
-def parquet_file(file: SourceFile, raw: IO[bytes]) -> Any:
+def parquet_file(file: SourceFile, raw: IO[bytes], **options: Any) -> Any:
     """Arrow's reader of the file."""
     # Ten megabytes of code that only nodes need that read such files.
     from pyarrow import parquet as pq
@@ -119,7 +119,7 @@ def parquet_file(file: SourceFile, raw: IO[bytes]) -> Any:
         raise BadCopyFileFormat(f"{ENDS_TOO_EARLY}: a Parquet file has the place of its rows at its end")
     # Days of Spark and Hive go beyond the years that nanoseconds reach.
     return pq.ParquetFile(
-        file.path or raw, coerce_int96_timestamp_unit="ms", arrow_extensions_enabled=True, pre_buffer=False
+        file.path or raw, coerce_int96_timestamp_unit="ms", arrow_extensions_enabled=True, pre_buffer=False, **options
     )
 
 

@@ -92,6 +92,8 @@ def few_rows(
         cost, _ = _cost(relation, len(given.rows))
     else:
         cost, _ = _cost(relation, given.row_count)
+        if given.unread:
+            return None
         if _needs_rows(relation):
             cost = max(cost, given.row_count)
     if cost > values_max:

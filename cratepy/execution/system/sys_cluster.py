@@ -11,6 +11,7 @@ from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.partitions import ident_of
 from cratepy.model.schema import SettingValue
+from cratepy.model.session_settings import OPERATION_LIMIT
 from cratepy.model.state import ClusterState
 from cratepy.model.table_health import table_health
 
@@ -18,7 +19,6 @@ from cratepy.model.table_health import table_health
 SEVERITY: Final = {"GREEN": 1, "YELLOW": 2, "RED": 3}
 _AWARENESS: Final = "cluster.routing.allocation.awareness.attributes"
 #: A size that CrateDB shows as a number.
-_OPERATION_LIMIT: Final = "memory.operation_limit"
 _DEFAULTS: Final = {setting.name: setting.default for setting in CLUSTER_SETTINGS.values()}
 
 
@@ -51,7 +51,7 @@ def _shown(name: str, value: SettingValue) -> Any:
     known = CLUSTER_SETTINGS.get(name)
     if name == _AWARENESS:
         return str(value).split(",") if value else []
-    if known is None or not isinstance(value, int) or isinstance(value, bool) or name == _OPERATION_LIMIT:
+    if known is None or not isinstance(value, int) or isinstance(value, bool) or name == OPERATION_LIMIT:
         return value
     return f"{value}ms" if known.kind == "time" else f"{value}b" if known.kind == "size" else value
 

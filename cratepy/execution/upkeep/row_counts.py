@@ -19,7 +19,9 @@ import msgspec
 import trio
 
 from cratepy.execution.upkeep.busy_nodes import BusyNodes, LoadMeter
+from cratepy.execution.upkeep.column_statistics import column_statistics
 from cratepy.model.partitions import tables_with_shards
+from cratepy.model.statistics import ColumnStatistics
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -90,6 +92,11 @@ class RowCounts:
     def busy_nodes(self) -> frozenset[str]:
         """Nodes that are much busier than the others."""
         return self._busy.nodes
+
+    def statistics(self, table_uuid: str, source: str) -> ColumnStatistics | None:
+        state = self._cluster.state
+        parts = set(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
+        return column_statistics([shard for shard in self._store.shards() if shard.table_uuid in parts], source)
 
     def _looked_up(self, table_uuid: str) -> int | None:
         rows = self._total(table_uuid)

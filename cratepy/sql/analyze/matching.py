@@ -32,6 +32,7 @@ from cratepy.model.relations import (
     TextMatch,
     WindowCalculation,
     children,
+    with_children,
 )
 from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.search import IndexedSource, part_path
@@ -46,7 +47,6 @@ from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.sql.plan.text import expression_text
-from cratepy.sql.plan.walk import with_children
 
 _REFUSED_PLACES: Final = {
     "the select list": "match predicate cannot be selected",

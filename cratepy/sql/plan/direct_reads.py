@@ -34,6 +34,7 @@ from cratepy.model.relations import (
     ScanColumn,
     Sort,
     output_columns,
+    with_children,
 )
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
@@ -51,7 +52,6 @@ from cratepy.sql.plan.walk import (
     map_keys,
     nodes,
     operators,
-    with_children,
 )
 
 #: System columns that a row read by key has: ``_score`` is NULL, for nothing was searched. ``_docid`` exists only there.

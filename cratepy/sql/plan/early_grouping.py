@@ -28,13 +28,24 @@ import msgspec
 
 from cratepy import limits
 from cratepy.model.expressions import Aggregate, Cast, Column, Expression
-from cratepy.model.relations import Aggregation, Item, Join, OutputColumn, Project, Relation, children, output_columns
+from cratepy.model.relations import (
+    Aggregation,
+    Item,
+    Join,
+    OutputColumn,
+    Project,
+    Relation,
+    children,
+    output_columns,
+    with_children,
+)
 from cratepy.sql.plan.aggregating import passed_keys, split_aggregates
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.fragments import is_partitionable
 from cratepy.sql.plan.joining import equal_pairs
+from cratepy.sql.plan.likely_rows import likely_rows
 from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, output_ids, with_children
+from cratepy.sql.plan.walk import columns_of, output_ids
 
 #: Kinds of join in which the left (right) side may be grouped before: those that keep or drop all rows of a group alike.
 _LEFT_KINDS: Final = frozenset({"inner", "left", "semi", "anti"})
@@ -66,9 +77,10 @@ def _grouped(
     bounds = {**known, **_bounds_of_keys(join, side, estimates)}
     named = columns_of(join.condition, *(key.expression for key in aggregation.keys))
     keys = tuple(column for column in output_columns(side) if column.id in named)
-    rows = estimates.rows(side)
+    # What the join drops need not be grouped at all.
+    rows = min(likely_rows(side, estimates) or 0, likely_rows(join, estimates) or 0)
     groups = _groups({key.id for key in keys}, side, bounds, estimates)
-    if rows is None or rows < limits.EARLY_GROUPING_ROWS_MIN or groups * limits.EARLY_GROUPING_FACTOR > rows:
+    if rows < limits.EARLY_GROUPING_ROWS_MIN or groups * limits.EARLY_GROUPING_FACTOR > rows:
         return None
     parts = split_aggregates(aggregation.aggregates, new_id) if all(_may_group(key) for key in keys) else None
     if parts is None:

@@ -4,7 +4,7 @@ In: row counts of tables (uuid → rows), if the caller has them. Out: an upper 
 The only decisions made with it are where rows travel (broadcast or partition) and which join comes first, never what a plan answers. What unknown means
 is the asker's choice: rows as they are (joins, DISTINCT, whole groups) count as many, because broadcasting or gathering too
 many can exhaust a node; groups that every node has made already count as few, because partitioning them costs a hop.
-Filters do not lower the estimate, because nothing is known about values yet: it is the broadcast's safety that counts.
+Filters do not lower the estimate: it is the broadcast's safety that counts.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from cratepy.model.relations import (
     children,
 )
 from cratepy.model.state import TableState
+from cratepy.model.statistics import Statistics, no_statistics
 from cratepy.model.subcolumns import known_key_part
 from cratepy.records import dataclass
 
@@ -47,6 +48,7 @@ class Estimates:
     tables: Mapping[str, TableState] = field(default_factory=dict)
     #: Nodes that are much busier than the others.
     busy_nodes: Set[str] = frozenset()
+    statistics: Statistics = no_statistics
 
     def rows(self, relation: Relation) -> int | None:
         """Rows the relation gives at most, or None."""
@@ -76,13 +78,11 @@ class Estimates:
                 below = children(relation)
                 return self.rows(below[0]) if len(below) == 1 else None
 
-    def is_key(self, scan: Scan, column_id: int) -> bool:
-        """Whether the column alone is the table's primary key."""
+    def has_key(self, scan: Scan, ids: Set[int]) -> bool:
+        """Whether the table's primary key is among these columns."""
         table = self.tables.get(scan.table_uuid)
-        if table is None or len(table.definition.primary_key) != 1:
-            return False
-        source = known_key_part(table.definition, table.definition.primary_key[0]).source
-        return any(column.id == column_id and column.source == source for column in scan.columns)
+        key = [] if table is None else [known_key_part(table.definition, part) for part in table.definition.primary_key]
+        return bool(key) and {part.source for part in key} <= {c.source for c in scan.columns if c.id in ids}
 
     def is_small(self, relation: Relation) -> bool:
         """Whether all its rows may be given to every node, or to one."""

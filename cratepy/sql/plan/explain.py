@@ -17,7 +17,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeGuard, assert_never
 
-from cratepy.model.expressions import Expression
+from cratepy.functions.registry import declaration_of, is_table_function
+from cratepy.functions.user_functions import USER_FUNCTION
+from cratepy.model.expressions import Call, Expression
 from cratepy.model.external import ForeignQuery
 from cratepy.model.masking import masked
 from cratepy.model.partitions import partitions_of
@@ -53,7 +55,7 @@ from cratepy.model.state import ClusterState
 from cratepy.sql.plan.joining import equal_pairs
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.text import expression_text, expressions_text, items_text, keys_text
-from cratepy.sql.plan.walk import operators
+from cratepy.sql.plan.walk import columns_of, expressions_of, nodes, operators
 
 #: What stands behind an operator's brackets, such as its estimated rows; empty for nothing.
 Note = Callable[[Relation], str]
@@ -274,3 +276,20 @@ def _output_text(phase: Phase) -> str:
             return f"broadcast to phase {phase.output.phase}"
         case _:
             assert_never(phase.output)
+
+
+def row_by_row_text(plan: QueryPlan) -> str:
+    """A line that names the functions that have neither SQL of the engine nor a kernel over arrays; empty without any."""
+    used = (one for phase in plan.phases for operator in operators(phase.relation) for one in expressions_of(operator))
+    calls = (part for one in used for part in nodes(one) if isinstance(part, Call) and columns_of(part))
+    names = sorted({call.function.removeprefix("op_") for call in calls if _is_row_by_row(call)})
+    return f"In Python, row by row: {', '.join(names)}" if names and direct_leaf(plan) is None else ""
+
+
+def _is_row_by_row(call: Call) -> bool:
+    if is_table_function(call.function) or call.function.startswith(USER_FUNCTION):
+        return False
+    if call.function.startswith(("op_any_", "op_all_")) and "like" not in call.function:
+        return bool(columns_of(call.arguments[1]))
+    known, types = declaration_of(call.function), tuple(argument.type for argument in call.arguments)
+    return not any(way(types, call.type) if callable(way) else way for way in (known.sql, known.arrow))

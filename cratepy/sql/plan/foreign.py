@@ -16,11 +16,21 @@ from sqlglot import exp
 from cratepy import limits
 from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, InList, Literal, SortKey, conjuncts
 from cratepy.model.external import ForeignQuery
-from cratepy.model.relations import Aggregation, ExternalScan, Limit, Project, Relation, ScanColumn, Sort, children
+from cratepy.model.relations import (
+    Aggregation,
+    ExternalScan,
+    Limit,
+    Project,
+    Relation,
+    ScanColumn,
+    Sort,
+    children,
+    with_children,
+)
 from cratepy.model.types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS
 from cratepy.sql.plan.rules.limits import rows_wanted
 from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import conjunction, is_constant, is_passed_on, with_children
+from cratepy.sql.plan.walk import conjunction, is_constant, is_passed_on
 
 _COMPARISONS: Final = {
     "op_=": exp.EQ,

@@ -1,7 +1,7 @@
 """How many rows are likely, for the order of joins.
 
 :class:`cratepy.sql.plan.estimates.Estimates` gives bounds, which filters do not lower. Here each condition leaves a share of
-the rows: a key's value one row, equality between tables as many as refer to each other's keys, anything else a usual share.
+the rows: values are taken to be evenly spread and columns to be independent (Selinger and others, 1979); without statistics it is a usual share.
 A wrong guess costs time, never a row.
 """
 
@@ -11,15 +11,30 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from cratepy.model.expressions import Call, Cast, Column, Expression, InList, conjuncts, disjuncts
-from cratepy.model.relations import Aggregation, Filter, Join, Limit, Project, Relation, Scan, Sort
+from cratepy.model.expressions import Call, Cast, Column, Expression, InList, Literal, conjuncts, disjuncts
+from cratepy.model.relations import (
+    Aggregation,
+    Filter,
+    Join,
+    Limit,
+    Project,
+    Relation,
+    Scan,
+    ScanColumn,
+    Sort,
+    children,
+)
+from cratepy.model.statistics import ColumnStatistics
 from cratepy.sql.plan.estimates import Estimates
+from cratepy.sql.plan.joining import equal_pairs
 from cratepy.sql.plan.walk import columns_of
 
 #: Share of the rows that have a certain value in a column that is no key.
 SHARE_OF_VALUE: Final = 0.1
 #: Share of the rows, or of the pairs of rows, that pass a condition of another kind.
 SHARE_OF_CONDITION: Final = 0.3
+#: Bounds are of a sample, and plans are kept while rows come: no range is taken to be empty.
+_SHARE_OF_RANGE_MIN: Final = 0.001
 
 
 def likely_rows(relation: Relation, estimates: Estimates) -> float | None:
@@ -33,9 +48,40 @@ def likely_rows(relation: Relation, estimates: Estimates) -> float | None:
             return None if below is None else max(1.0, below * _share(condition, child, estimates))
         case Project(child=child) | Sort(child=child):
             return likely_rows(child, estimates)
+        case Join():
+            return _joined(relation, estimates)
+        case Aggregation(child=child, keys=keys) if keys:
+            below = likely_rows(child, estimates)
+            groups = math.prod(_different(key.expression, child, estimates) or math.inf for key in keys)
+            return None if below is None else min(below, groups)
         case _:
             rows = estimates.rows(relation)
             return None if rows is None else max(1.0, float(rows))
+
+
+def _joined(join: Join, estimates: Estimates) -> float | None:
+    left, right = likely_rows(join.left, estimates), likely_rows(join.right, estimates)
+    if left is None or right is None:
+        return None
+    pairs = equal_pairs(join)
+    shares = [share_of_equal([(one, join.left), (other, join.right)], estimates) for one, other in pairs]
+    rows = left * right * share_of_all(shares, children(join), estimates)
+    rows *= SHARE_OF_CONDITION ** (len(conjuncts(join.condition)) - len(pairs))
+    by_kind = {
+        "semi": min(left, rows),
+        "anti": max(left - rows, left * SHARE_OF_CONDITION),
+        "left": max(left, rows),
+        "right": max(right, rows),
+        "full": max(left, right, rows),
+    }
+    return max(1.0, by_kind.get(join.kind, rows))
+
+
+def share_of_all(shares: Sequence[float], sides: Sequence[Relation], estimates: Estimates) -> float:
+    """Of several equalities between two relations: mostly they are the parts of one key, which has no more values than rows."""
+    if len(shares) < 2:
+        return math.prod(shares)
+    return min(*shares, max(math.prod(shares), 1 / min(estimates.rows(side) or 1 for side in sides)))
 
 
 def share_of_equal(sides: Sequence[tuple[Expression, Relation]], estimates: Estimates) -> float:
@@ -49,7 +95,29 @@ def share_of_equal(sides: Sequence[tuple[Expression, Relation]], estimates: Esti
 
 
 def _share(condition: Expression | None, relation: Relation, estimates: Estimates) -> float:
-    return math.prod([_share_of_one(part, relation, estimates) for part in conjuncts(condition)])
+    share = 1.0
+    # Two bounds of one column are not independent: each takes away its own end.
+    within: dict[frozenset[int], float] = {}
+    for part in conjuncts(condition):
+        outside = _share_outside(part, relation, estimates)
+        if outside is None:
+            share *= _share_of_one(part, relation, estimates)
+        else:
+            within[columns_of(part)] = within.get(columns_of(part), 1.0) - outside
+    return share * math.prod(max(rest, _SHARE_OF_RANGE_MIN) for rest in within.values())
+
+
+def _share_outside(condition: Expression, relation: Relation, estimates: Estimates) -> float | None:
+    """The share of the rows that a comparison with a number or a time rules out."""
+    match condition:
+        case Call("op_<" | "op_<=" | "op_>" | "op_>=" as operator, (operand, Literal(int() | float() as value))):
+            origin = _origin(operand, relation)
+            known = None if origin is None else _statistics(*origin, estimates)
+            if known is not None and known.bounds is not None and known.bounds[0] < known.bounds[1]:
+                least, most = known.bounds
+                below = min(1.0, max(0.0, (value - least) / (most - least)))
+                return below if ">" in operator else 1 - below
+    return None
 
 
 def _share_of_one(condition: Expression, relation: Relation, estimates: Estimates) -> float:
@@ -58,6 +126,12 @@ def _share_of_one(condition: Expression, relation: Relation, estimates: Estimate
             return min(1.0, sum(_share(part, relation, estimates) for part in disjuncts(condition)))
         case Call(function="op_=", arguments=(one, other)) if not (columns_of(one) and columns_of(other)):
             return _share_of_value(one if columns_of(one) else other, relation, estimates)
+        case Call(function="op_<>", arguments=(operand, Literal())):
+            return max(SHARE_OF_VALUE, 1 - _share_of_value(operand, relation, estimates))
+        case Call(function="op_not", arguments=(negated,)):
+            return max(SHARE_OF_VALUE, 1 - _share(negated, relation, estimates))
+        case Call(function="op_like" | "op_ilike"):
+            return SHARE_OF_VALUE
         case InList(operand=operand, items=items):
             return min(1.0, len(items) * _share_of_value(operand, relation, estimates))
         case _:
@@ -70,24 +144,32 @@ def _share_of_value(operand: Expression, relation: Relation, estimates: Estimate
 
 
 def _different(expression: Expression, relation: Relation, estimates: Estimates) -> float | None:
-    """How many values a column has that is the key of a table or of groups; None for others."""
+    """How many values a column has before any filter; None if nothing is known."""
+    origin = _origin(expression, relation)
+    rows = None if origin is None else estimates.rows(origin[0])
+    if origin is None or rows is None:
+        return None
+    if estimates.has_key(origin[0], {origin[1].id}):
+        return max(1, rows)
+    known = _statistics(*origin, estimates)
+    return None if known is None else max(1, min(rows, known.distinct))
+
+
+def _statistics(scan: Scan, column: ScanColumn, estimates: Estimates) -> ColumnStatistics | None:
+    return estimates.statistics(scan.table_uuid, column.source)
+
+
+def _origin(expression: Expression, relation: Relation) -> tuple[Scan, ScanColumn] | None:
+    """The column of a table that the expression passes on."""
     while isinstance(expression, Cast):
         expression = expression.argument
     if not isinstance(expression, Column):
         return None
     match relation:
         case Scan():
-            is_key = estimates.is_key(relation, expression.id)
-        case Aggregation(keys=(key,)):
-            is_key = key.id == expression.id
-        case Project(items=items):
-            source = next((item.expression for item in items if item.id == expression.id), None)
-            return None if source is None else _different(source, relation.child, estimates)
-        case Filter() | Sort() | Limit():
-            return _different(expression, relation.child, estimates)
-        case Join(kind="semi" | "anti"):
-            return _different(expression, relation.left, estimates)
-        case _:
-            return None
-    rows = estimates.rows(relation) if is_key else None
-    return None if rows is None else max(1.0, float(rows))
+            return next(((relation, column) for column in relation.columns if column.id == expression.id), None)
+        case Project(items=items) | Aggregation(keys=items):
+            return next((_origin(item.expression, relation.child) for item in items if item.id == expression.id), None)
+        case Filter() | Sort() | Limit() | Join():
+            return next(filter(None, (_origin(expression, child) for child in reversed(children(relation)))), None)
+    return None

@@ -25,10 +25,12 @@ from cratepy.sql.plan.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.rules.aggregates import (
     group_distinct_unions,
     order_aggregated_rows,
+    share_sums,
     split_distinct_aggregates,
 )
 from cratepy.sql.plan.rules.columns import merge_projects, prune_columns, remove_redundant_projects
 from cratepy.sql.plan.rules.constants import Fold, count_rows, fold_constants, simplify_booleans
+from cratepy.sql.plan.rules.disjunctions import split_disjunctions
 from cratepy.sql.plan.rules.filters import drop_constant_filters, narrow_outer_joins, push_filters_down
 from cratepy.sql.plan.rules.joins import order_joins
 from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
@@ -53,6 +55,7 @@ RULES: Final[tuple[Rule, ...]] = (
     drop_constant_filters,
     require_matches,
     split_distinct_aggregates,
+    share_sums,
     # Before the limits: a top-n is recognised by its sort right below the limit.
     push_sorts_down,
     push_limits_down,
@@ -107,6 +110,7 @@ def optimize(
     steps: list[Step] = []
     relation = map_relations(relation, lambda operator: map_expressions(operator, with_short_chains))
     current = _stepped(relation, fold_constants(relation, fold), "fold_constants", steps)
+    current = _stepped(current, split_disjunctions(current), "split_disjunctions", steps)
     subqueries = Subqueries(itertools.count(max(all_ids(current), default=0) + 1).__next__)
     current = _stepped(current, rewrite_subqueries(current, subqueries), "rewrite_subqueries", steps)
     current = apply_rules(current, steps, rules)

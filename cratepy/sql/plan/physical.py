@@ -51,6 +51,7 @@ from cratepy.model.relations import (
     WindowCalculation,
     children,
     output_columns,
+    with_children,
 )
 from cratepy.model.state import ClusterState
 from cratepy.sql.plan.aggregating import distribute_aggregation
@@ -58,13 +59,14 @@ from cratepy.sql.plan.early_grouping import group_early
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.exchanges import narrow_exchanges
 from cratepy.sql.plan.fragments import Fragment, Workshop, grown, is_partitionable, merged_shards
+from cratepy.sql.plan.join_sides import with_known_sides
 from cratepy.sql.plan.joining import distribute_join
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.placement import shard_sources, system_nodes
 from cratepy.sql.plan.rules.limits import rows_wanted
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import all_ids, expressions_of, with_children, with_output
+from cratepy.sql.plan.walk import all_ids, expressions_of, with_output
 
 
 def plan_query(
@@ -84,7 +86,8 @@ def plan_query(
         shop = Workshop(
             state=state, handler_id=handler_id, estimates=estimates, new_id=new_id, primaries_only=primaries_only
         )
-        last = shop.at_handler(distribute(group_early(relation, estimates, new_id), shop))
+        relation = with_known_sides(group_early(relation, estimates, new_id), estimates)
+        last = shop.at_handler(distribute(relation, shop))
         shop.close(replace(last, relation=with_output(last.relation, wanted)), None)
         return QueryPlan(phases=narrow_exchanges(tuple(shop.phases)), columns=wanted)
 

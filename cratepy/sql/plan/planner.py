@@ -57,7 +57,8 @@ from cratepy.sql.analyze.statements import (
 )
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
 from cratepy.sql.plan.estimates import Estimates
-from cratepy.sql.plan.explain import Note, logical_text, no_note, phases_text, tree_text
+from cratepy.sql.plan.explain import Note, logical_text, no_note, phases_text, row_by_row_text, tree_text
+from cratepy.sql.plan.likely_rows import likely_rows
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
 from cratepy.sql.plan.physical import plan_query
 from cratepy.sql.plan.rules.constants import Fold
@@ -280,7 +281,7 @@ def _explain(statement: AnalyzedExplain, around: Surroundings) -> Planned:
     may_be_direct = not isinstance(statement.statement, AnalyzedInsert)
     planned = plan_readable(query, around, may_be_direct=may_be_direct)
     note = _rows_note(around.estimates) if statement.shows_costs else no_note
-    phases = phases_text(planned.plan, around.state)
+    phases = "\n".join(filter(None, (phases_text(planned.plan, around.state), row_by_row_text(planned.plan))))
     text = logical_text(planned.plan, planned.optimized, note)
     if head is not None:
         text = "\n".join([head, *("  " + line if i else f"  └ {line}" for i, line in enumerate(text.split("\n")))])
@@ -329,8 +330,8 @@ def _explained(statement: AnalyzedStatement) -> tuple[str | None, AnalyzedQuery]
 
 def _rows_note(estimates: Estimates) -> Note:
     def note(relation: Relation) -> str:
-        rows = estimates.rows(relation)
-        return f" (rows={'unknown' if rows is None else rows})"
+        rows = estimates.rows(relation) and likely_rows(relation, estimates)
+        return f" (rows={'unknown' if rows is None else format(rows, '.0f')})"
 
     return note
 

@@ -47,6 +47,7 @@ from cratepy.model.relations import (
     Scan,
     children,
     output_columns,
+    with_children,
 )
 from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, array_of
 from cratepy.records import dataclass
@@ -62,7 +63,6 @@ from cratepy.sql.plan.walk import (
     passed_on,
     reference,
     substitute,
-    with_children,
 )
 
 #: What the comparison of ANY/ALL over an array can be.

@@ -19,8 +19,9 @@ from cratepy.model.relations import (
     Sort,
     children,
     output_columns,
+    with_children,
 )
-from cratepy.sql.plan.walk import all_ids, map_relations, reference, with_children
+from cratepy.sql.plan.walk import all_ids, map_relations, reference
 
 
 def with_unique_columns(relation: Relation) -> Relation:

@@ -57,6 +57,7 @@ from cratepy.model.relations import (
     WindowCalculation,
     children,
     output_columns,
+    with_children,
 )
 from cratepy.model.types import BOOLEAN
 
@@ -238,27 +239,6 @@ def is_false(predicate: Expression) -> bool:
 
 
 # --- relations -------------------------------------------------------------------------------------------------------
-
-
-def with_children(relation: Relation, new: Sequence[Relation]) -> Relation:
-    """The operator over other children; itself if they are the same objects."""
-    if _are_same(children(relation), new):
-        return relation
-    match relation:
-        case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
-            return relation
-        case RecursiveReference() | ExchangeInput():
-            return relation
-        case Filter() | Project() | ProjectSet() | Aggregation() | WindowCalculation() | Sort() | Limit():
-            return msgspec.structs.replace(relation, child=new[0])
-        case Join() | Apply():
-            return msgspec.structs.replace(relation, left=new[0], right=new[1])
-        case SetOperation():
-            return msgspec.structs.replace(relation, children=tuple(new))
-        case RecursiveQuery():
-            return msgspec.structs.replace(relation, base=new[0], step=new[1])
-        case _:
-            assert_never(relation)
 
 
 def map_relations(relation: Relation, change: Callable[[Relation], Relation]) -> Relation:

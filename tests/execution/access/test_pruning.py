@@ -252,7 +252,7 @@ HOUR_AGO = Call("op_-", (NOW, Literal([0, 0, 3_600_000_000], DataType("interval"
     (Call("op_not", (either(compared("<", N, FIVE), compared(">", N, NINE)),), BOOLEAN), [ColumnRange(SOURCE_N, 5, 9, False)]),
     (Call("op_isnull", (N,), BOOLEAN), [ColumnRange(SOURCE_N, is_null=True)]),
     (compared("<>", N, FIVE), [ColumnRange(SOURCE_N, is_null=False)]),
-    (InList(N, (NINE, FIVE)), [ColumnRange(SOURCE_N, 5, 9, False)]),
+    (InList(N, (NINE, FIVE)), [ColumnRange(SOURCE_N, 5, 9, False, frozenset({5, 9}))]),
     (compared("=", N, Parameter(0, BIGINT)), [ColumnRange(SOURCE_N, 7, 7, False)]),
     (compared("=", N, compared("=", N, FIVE)), []),
     (like("abc%"), [ColumnRange(SOURCE_T, "abc", "abd", False)]),

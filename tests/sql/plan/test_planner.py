@@ -130,8 +130,8 @@ def test_explain_shows_the_tree_and_the_phases() -> None:
     assert planned.plan.analyze is None
     assert planned.plan.lines == (
         (
-            "Eval[id] (rows=1000)\n"
-            "  └ Collect[doc.ta | [id, a] | ((a > 1) AND (id > 2))] (rows=1000)\n"
+            "Eval[id] (rows=90)\n"
+            "  └ Collect[doc.ta | [id, a] | ((a > 1) AND (id > 2))] (rows=90)\n"
             "Phase 0 on n1, n2, n3: gather to phase 1\n"
             "  Eval[id]\n"
             "    └ Collect[doc.ta | [id, a] | ((a > 1) AND (id > 2))]\n"

@@ -19,8 +19,19 @@ from typing import Final
 import msgspec
 
 from cratepy.functions.distinct import exact_count
-from cratepy.model.expressions import Aggregate, Column, Expression, SortKey
-from cratepy.model.relations import Aggregation, Filter, Item, Limit, Project, Relation, SetOperation, Sort
+from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, Literal, SortKey
+from cratepy.model.relations import (
+    Aggregation,
+    Filter,
+    Item,
+    Limit,
+    Project,
+    Relation,
+    SetOperation,
+    Sort,
+    output_columns,
+)
+from cratepy.model.types import BIGINT
 from cratepy.sql.plan.walk import all_ids, map_relations, passed_on
 
 #: Aggregates whose value does not change if a value comes more than once.
@@ -42,6 +53,50 @@ def split_distinct_aggregates(relation: Relation) -> Relation:
         return operator if argument is None else _split(operator, argument, lambda: next(ids))
 
     return map_relations(relation, change)
+
+
+def share_sums(relation: Relation) -> Relation:
+    """``sum(x + 1), sum(x + 2)`` out of one ``sum(x)`` and one ``count(x)``, where the type of x rules an overflow out."""
+    ids = count(max(all_ids(relation), default=0) + 1)
+
+    def change(operator: Relation) -> Relation:
+        if not isinstance(operator, Aggregation):
+            return operator
+        shifted = {item.id: found for item in operator.aggregates if (found := _shifted_sum(item.expression))}
+        if len(shifted) < 2:
+            return operator
+        shared: dict[tuple[str, int], Item] = {}
+
+        def of(function: str, column: Column) -> Column:
+            made = Item(next(ids), function, Aggregate(function, (column,), BIGINT))
+            return Column(shared.setdefault((function, column.id), made).id, function, BIGINT)
+
+        def total(column: Column, added: int) -> Call:
+            return Call(
+                "op_+", (of("sum", column), Call("op_*", (of("count", column), Literal(added, BIGINT)), BIGINT)), BIGINT
+            )
+
+        items = tuple(
+            Item(c.id, c.name, total(*shifted[c.id])) if c.id in shifted else passed_on(c)
+            for c in output_columns(operator)
+        )
+        kept = (item for item in operator.aggregates if item.id not in shifted)
+        return Project(Aggregation(operator.child, operator.keys, (*kept, *shared.values())), items)
+
+    return map_relations(relation, change)
+
+
+def _shifted_sum(aggregate: Expression) -> tuple[Column, int] | None:
+    match aggregate:
+        case Aggregate(
+            "sum",
+            (Call("op_+", (Cast(Column() as column, wide), Literal(int() as added))),),
+            is_distinct=False,
+            filter=None,
+        ):
+            if column.type.kind in ("byte", "smallint") and wide.kind in ("integer", "bigint") and abs(added) < 2**30:
+                return column, added
+    return None
 
 
 def order_aggregated_rows(relation: Relation) -> Relation:

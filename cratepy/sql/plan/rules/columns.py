@@ -41,6 +41,7 @@ from cratepy.model.relations import (
     Values,
     WindowCalculation,
     output_columns,
+    with_children,
 )
 from cratepy.model.types import DataType
 from cratepy.sql.plan.volatility import is_volatile
@@ -52,7 +53,6 @@ from cratepy.sql.plan.walk import (
     outer_references,
     output_ids,
     substitute,
-    with_children,
     with_output,
 )
 

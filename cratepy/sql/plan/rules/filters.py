@@ -41,6 +41,7 @@ from cratepy.model.relations import (
     WindowCalculation,
     children,
     output_columns,
+    with_children,
 )
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import (
@@ -52,7 +53,6 @@ from cratepy.sql.plan.walk import (
     output_ids,
     reference,
     substitute,
-    with_children,
 )
 
 Predicates = Sequence[Expression]

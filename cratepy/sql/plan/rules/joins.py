@@ -6,23 +6,25 @@ another condition connects; only when no condition connects two of them, the two
 joined with another. Where sizes are not known the written order decides.
 
 The tree stays as it was written unless the new one has fewer products or promises much less work: sizes are guesses, and
-somebody may have written the order on purpose. Outer, semi and anti joins are members like tables and never taken apart.
+somebody may have written the order on purpose. Outer, semi and anti joins are members like tables and never taken apart; a semi or
+anti join that tests one member of the joins below it moves down to that, if it has no more rows there.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from cratepy import limits
 from cratepy.functions.failing import may_fail
 from cratepy.model.expressions import Call, Expression, conjuncts
-from cratepy.model.relations import Join, Relation, children, output_columns
+from cratepy.model.relations import Join, Project, Relation, children, output_columns, with_children
 from cratepy.records import dataclass
 from cratepy.sql.plan.estimates import UNKNOWN, Estimates
-from cratepy.sql.plan.likely_rows import SHARE_OF_CONDITION, likely_rows, share_of_equal
+from cratepy.sql.plan.likely_rows import SHARE_OF_CONDITION, likely_rows, share_of_all, share_of_equal
 from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, conjunction, output_ids, with_children, with_output
+from cratepy.sql.plan.walk import columns_of, conjunction, is_passed_on, output_ids, with_output
 
 Members = frozenset[int]
 
@@ -55,6 +57,8 @@ class _Part:
 
 def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
     """The relation with its inner joins in another order where that is much better."""
+    if isinstance(relation, Join) and relation.kind in ("semi", "anti"):
+        relation = _lowered(relation, estimates)
     if not _is_inner(relation):
         return with_children(relation, [order_joins(child, estimates) for child in children(relation)])
     members = [order_joins(member, estimates) for member in _members(relation)]
@@ -68,12 +72,30 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
     conditions = _conditions(written, members, estimates)
     before = _as_written(written, iter(parts), iter(conditions))
     after = _ordered(parts, conditions)
-    if after.products < before.products or after.work * limits.JOIN_ORDER_GAIN_MIN <= before.work:
+    # The members are read in any order, and that is the cheaper part of the work.
+    reading = 0 if estimates is UNKNOWN else 0.9 * sum(sizes)
+    if after.products < before.products or (after.work - reading) * limits.JOIN_ORDER_GAIN_MIN <= before.work - reading:
         return with_output(after.relation, output_columns(relation))
     return written
 
 
 # --- the tree --------------------------------------------------------------------------------------------------------
+
+
+def _lowered(test: Join, estimates: Estimates) -> Relation:
+    joins = test.left
+    while isinstance(joins, Project) and all(map(is_passed_on, joins.items)):
+        joins = joins.child
+    if not _is_inner(joins) or test.condition is None or may_fail(test.condition) or is_volatile(test.condition):
+        return test
+    members, named = list(_members(joins)), columns_of(test.condition) - output_ids(test.right)
+    for place, member in enumerate(members):
+        if named <= output_ids(member) and (likely_rows(member, estimates) or math.inf) <= (
+            likely_rows(joins, estimates) or 0
+        ):
+            members[place] = with_children(test, [member, test.right])
+            return with_output(_with_members(joins, iter(members)), output_columns(test))
+    return test
 
 
 def _is_inner(relation: Relation) -> bool:
@@ -98,6 +120,8 @@ def _conditions(relation: Relation, members: Sequence[Relation], estimates: Esti
     """Those of the lower joins first."""
     owners = {id_: number for number, member in enumerate(members) for id_ in output_ids(member)}
 
+    so_far: dict[Members, list[float]] = {}
+
     def named(expression: Expression) -> Members:
         return frozenset([owners[id_] for id_ in columns_of(expression)])
 
@@ -109,6 +133,9 @@ def _conditions(relation: Relation, members: Sequence[Relation], estimates: Esti
             if len(one) == len(other) == 1 and sides is not None:
                 of_sides = [members[number] for number in (*one, *other)]
                 share = share_of_equal(list(zip(predicate.arguments, of_sides, strict=True)), estimates)
+                shares = so_far.setdefault(one | other, [])
+                shares.append(share)
+                share = share_of_all(shares, of_sides, estimates) / share_of_all(shares[:-1], of_sides, estimates)
         # What can raise waits for the last join, unless rows are found by it: others may still drop the row it fails for.
         is_early = (sides is not None or not may_fail(predicate)) and not is_volatile(predicate)
         return _Condition(predicate, named(predicate), sides, 1.0 if estimates is UNKNOWN else share, is_early)

@@ -38,6 +38,7 @@ from cratepy.model.relations import (
     WindowCalculation,
     children,
     output_columns,
+    with_children,
 )
 from cratepy.model.search import part_path
 from cratepy.model.subcolumns import Subcolumn, subcolumn_at
@@ -50,7 +51,6 @@ from cratepy.sql.plan.walk import (
     operators,
     passed_on,
     transform,
-    with_children,
     with_output,
 )
 

@@ -1,0 +1,87 @@
+"""Each kind of query over 1 and 30 million rows, on a node with ``memory.limit`` of 2 GiB; ten at once, and small statements beside them."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import statistics
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import psycopg
+
+from benchmarks import engines
+from benchmarks.common import Claim, peak_memory_mib
+from demo.processes import Cluster, Node
+
+ROWS = (1_000_000, int(os.environ.get("BENCH_ROWS", "30000000")))
+LIMIT_MIB = 2048
+QUERIES = {
+    "sums": "SELECT sum(value), max(ts) FROM events",
+    "few groups": "SELECT site, avg(value) FROM events GROUP BY 1",
+    "a group for each row": "SELECT visitor, ts, count(*) FROM events GROUP BY 1, 2 ORDER BY 3 DESC LIMIT 10",
+    "distinct texts": "SELECT count(DISTINCT url) FROM events",
+    "pattern": "SELECT count(*) FROM events WHERE url LIKE '%777%'",
+    "top rows": "SELECT * FROM events ORDER BY value DESC LIMIT 20",
+    "equality": "SELECT * FROM events WHERE visitor = 4711",
+    "join": "SELECT count(*), sum(b.value) FROM events a JOIN events b USING (visitor) WHERE a.value < 1",
+    "hours of a time zone": "SELECT date_format('%Y-%m-%d %H', 'Europe/Berlin', ts), count(*) FROM events GROUP BY 1",
+}
+#: Runs before the measured ones: indexes of columns are built by and by.
+WARMING = {"equality": 50}
+SMALL = {"read by key": "SELECT * FROM small WHERE id = 1", "write": "UPDATE small SET n = n + 1 WHERE id = 1"}
+
+
+def run() -> list[Claim]:
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-") as directory,
+        Cluster(Path(directory), size=1, settings=(f"memory.limit={LIMIT_MIB}mb",)) as cluster,
+        peak_memory_mib(cluster.nodes[0]) as peak,
+    ):
+        node, claims = cluster.nodes[0], []
+        node.sql("CREATE TABLE events (ts timestamp, site int, visitor bigint, value double, url text)")
+        few, many = (_timed(node, first, end) for first, end in itertools.pairwise((0, *ROWS)))
+        for name in QUERIES:
+            aim = 5 if name == "top rows" else ROWS[1] / ROWS[0]
+            claims.append(Claim(f"{name}, {ROWS[1]:,} rows", many[name], few[name], "ms", "a million", aim, True))
+        claims.append(Claim("peak of memory, one at a time", peak(), LIMIT_MIB, "MiB", "the limit", 1, True))
+        claims += _beside_ten(node)
+        return [*claims, Claim("peak of memory, ten at once", peak(), LIMIT_MIB, "MiB", "the limit", 1, True)]
+
+
+def _timed(node: Node, first: int, end: int) -> dict[str, float]:
+    ours, times = engines.cratepy(node), {}
+    node.sql(
+        f"""INSERT INTO events SELECT 1700000000000 + n * 100, n % 100, n * 7919 % 9999991, random() * 1000,
+        'https://example.org/articles/' || (n * 104729 % 3000017) FROM generate_series({first + 1}::bigint, {end}::bigint) g(n)""",
+        timeout_s=3600,
+    )
+    node.sql("OPTIMIZE TABLE events", timeout_s=3600)
+    assert ours("SELECT count(*) FROM events") == [(end,)]
+    for name, sql in QUERIES.items():
+        first_ms = engines.milliseconds(ours, sql, WARMING.get(name, 1))
+        times[name] = first_ms if first_ms > 3000 else engines.milliseconds(ours, sql)
+        print(f"{end:>12,} rows  {name:24} {times[name]:9.1f} ms", flush=True)
+    return times
+
+
+def _beside_ten(node: Node) -> list[Claim]:
+    node.sql("CREATE TABLE small (id int PRIMARY KEY, n int)")
+    node.sql("INSERT INTO small VALUES (1, 0)")
+    with psycopg.connect(node.dsn, autocommit=True) as connection, ThreadPoolExecutor(10) as threads:
+
+        def p99(sql: str) -> float:
+            return statistics.quantiles([engines.milliseconds(connection.execute, sql, 1) for _ in range(2000)], n=100)[
+                -1
+            ]
+
+        alone = {name: p99(sql) for name, sql in SMALL.items()}
+        large = threads.map(partial(node.sql, timeout_s=3600), [*QUERIES.values(), QUERIES["distinct texts"]])
+        claims = [
+            Claim(f"{name} beside them, p99", p99(sql), alone[name], "ms", "alone", 3, True)
+            for name, sql in SMALL.items()
+        ]
+        assert len(list(large)) == 10
+    return claims

@@ -1,0 +1,111 @@
+"""Rows of a scan that are not read yet: which of a block are still wanted, and which columns."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.execution.batches import batch_of
+from cratepy.model.access_paths import AccessPath, is_open
+from cratepy.model.arrow import arrow_schema, from_arrow, to_arrow
+from cratepy.model.plan import StatementContext
+from cratepy.model.relations import Scan, ScanColumn, output_columns
+from cratepy.records import dataclass
+from cratepy.storage.column_index import IndexSearch
+from cratepy.storage.encoding import Piece
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.scanning import LiveBlock
+from cratepy.storage.shard import Shard
+
+#: The source of a column that numbers the rows of a scan: the number of the block above the place in it.
+ROW_NUMBER: Final = "_row_number"
+PLACE_BITS: Final = 16
+#: So few rows of several blocks are read value by value into one batch: an array costs as much as thirty values.
+CELL_ROWS_MAX: Final = 128
+_VIEW_BYTES: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class BlockRows:
+    block: LiveBlock
+    columns: tuple[ScanColumn, ...]
+    #: Of the columns.
+    schema: pa.Schema
+    #: What ROW_NUMBER has above the place.
+    number: int
+    #: Ascending; None: all live rows.
+    places: np.ndarray | None = None
+
+    @property
+    def row_count(self) -> int:
+        return self.block.row_count if self.places is None else len(self.places)
+
+    def memory_bytes(self) -> int:
+        """Texts stay in the mapped file unless they are compressed; what is not stored is made of the whole row."""
+        stored, total = self.block.live.segment.blocks[self.block.index], 0
+        for column, field in zip(self.columns, self.schema, strict=True):
+            width = field.type.bit_width // 8 if pa.types.is_primitive(field.type) else _VIEW_BYTES
+            piece = stored.described(column.source)
+            made = 4 * stored.raw_bytes if column.source in ("_doc", "_raw") else 0
+            total += self.row_count * width + (made if piece is None else piece.raw_size)
+        return total
+
+    def read(self) -> pa.RecordBatch:
+        arrays = [self.column(column.source) for column in self.columns]
+        return batch_of(self.schema, arrays, self.row_count)
+
+    def column(self, source: str) -> pa.Array:
+        if source != ROW_NUMBER:
+            return self.block.column(source, self.places)
+        first = self.number << PLACE_BITS
+        return pa.array(np.arange(first, first + self.row_count))
+
+    def values(self, column: ScanColumn) -> list[Any]:
+        cells = None if self.places is None else self.block.cells(column.source, self.places)
+        return from_arrow(self.column(column.source), column.type) if cells is None else cells
+
+    def only(self, rows: np.ndarray) -> BlockRows:
+        """These of its rows."""
+        places = rows.astype(np.uint16) if self.places is None else self.places[rows]
+        return BlockRows(self.block, self.columns, self.schema, self.number, places)
+
+    def statistics(self, source: str) -> Piece | None:
+        return self.block.live.segment.blocks[self.block.index].described(source)
+
+    def may_match(self, wanted: ColumnRange) -> bool:
+        return self.block.live.segment.may_match(self.block.index, (wanted,))
+
+
+def read_all(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+    rows = sum(part.row_count for part in parts)
+    if len(parts) < 2 or rows > CELL_ROWS_MAX or any(part.places is None for part in parts):
+        return [part.read() for part in parts]
+    arrays = [to_arrow([value for part in parts for value in part.values(c)], c.type) for c in parts[0].columns]
+    return [batch_of(parts[0].schema, arrays, rows)]
+
+
+def takes_all_ways(context: StatementContext) -> bool:
+    """Whether few rows are treated as many: then no access path asks whether it pays."""
+    return not is_open(AccessPath.SHORT_FRAGMENTS, context.settings)
+
+
+def block_rows(
+    scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange], context: StatementContext
+) -> list[BlockRows]:
+    """What statistics and indexes leave of a scan. Raises StaleRouting if a shard does not know a column yet."""
+    indexed = ranges if is_open(AccessPath.COLUMN_INDEX, context.settings) else ()
+    search, schema = IndexSearch(indexed, is_forced=takes_all_ways(context)), arrow_schema(output_columns(scan))
+    found: list[BlockRows] = []
+    for shard in shards:
+        blocks = shard.blocks(ranges)
+        for column in scan.columns if blocks else ():
+            if not column.source.startswith("_"):
+                blocks[0].layout.type_of(column.source)
+        for block in blocks:
+            places = search.places(block)
+            if places is None or len(places):
+                found.append(BlockRows(block, scan.columns, schema, len(found), places))
+    return found

@@ -1,0 +1,104 @@
+"""The keys of one side of a join as a filter of the scans below its other side. Keys are whole numbers.
+
+A filter may leave rows that find no partner, since the join still runs. It passes only operators whose other rows stay the same
+when those with some values of the key are taken away beneath them.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.access.block_rows import BlockRows
+from cratepy.functions.failing import may_fail
+from cratepy.model.expressions import Call, Cast, Column, Expression, conjuncts
+from cratepy.model.relations import Aggregation, ExchangeInput, Filter, Join, Project, Relation, Sort, output_columns
+from cratepy.storage.operations import ColumnRange
+
+#: Kinds of join that give nothing for a row of their left (right) side that has no partner.
+_DROPS_LEFT: Final = frozenset({"inner", "right", "semi"})
+_DROPS_RIGHT: Final = frozenset({"inner", "left", "semi", "anti"})
+
+
+def filtered_columns(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
+    """(id of a key of the one side, number of an input below the other, id of its column that has to equal it)."""
+    one, other = (join.right, join.left) if by_right else (join.left, join.right)
+    if join.kind in (_DROPS_LEFT if by_right else _DROPS_RIGHT):
+        for key, partner in _equal_columns(join, one, other):
+            yield from ((key, *found) for found in _below(other, {partner}))
+
+
+def _below(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
+    ids = ids & _ids(relation)
+    match relation:
+        case _ if not ids:
+            return
+        case ExchangeInput():
+            yield from ((relation.phase, one) for one in sorted(ids))
+        case Filter() | Sort():
+            yield from _below(relation.child, ids)
+        case Project(items=items) | Aggregation(keys=items):
+            passed = [_integer_column(item.expression) for item in items if item.id in ids]
+            yield from _below(relation.child, {one for one in passed if one is not None})
+        case Join(kind=kind, left=left, right=right) if kind in _DROPS_RIGHT:
+            # Without its partner a row of an outer join would stay, with NULLs.
+            ids = ids if kind == "inner" else ids & _ids(left)
+            ids = ids.union(*(pair for pair in _equal_columns(relation, left, right) if ids.intersection(pair)))
+            yield from _below(left, ids)
+            yield from _below(right, ids)
+
+
+def _equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple[int, int]]:
+    for part in conjuncts(join.condition):
+        if isinstance(part, Call) and part.function == "op_=":
+            for first, second in itertools.permutations(map(_integer_column, part.arguments)):
+                if first in _ids(one) and second in _ids(other):
+                    yield first, second
+
+
+def _integer_column(expression: Expression) -> int | None:
+    if (
+        isinstance(expression, Cast)
+        and expression.type.is_integer
+        and not expression.is_try
+        and not may_fail(expression)
+    ):
+        expression = expression.argument
+    return expression.id if isinstance(expression, Column) and expression.type.is_integer else None
+
+
+def _ids(relation: Relation) -> set[int]:
+    return {column.id for column in output_columns(relation)}
+
+
+class KeyFilter:
+    """For worker threads, several at a time."""
+
+    def __init__(self, keys: Sequence[pa.Array]) -> None:
+        self._keys = np.concatenate([np.empty(0, np.int64), *(array.drop_null().to_numpy() for array in keys)])
+        self._bounds = (int(self._keys.min()), int(self._keys.max())) if len(self._keys) else (0, 0)
+        least, most = self._bounds
+        self._table: np.ndarray | None = None
+        # The ends of the table stand for all numbers beyond them.
+        self._first = 0 if least > 0 and most < limits.JOIN_FILTER_SPAN_MAX else max(least - 1, -(2**63))
+        if most - least < limits.JOIN_FILTER_SPAN_MAX:
+            self._table = np.zeros(most - self._first + 2, bool)
+            self._table[self._keys - self._first] = True
+        else:
+            self._keys.sort()
+
+    def applied(self, part: BlockRows, source: str) -> BlockRows:
+        if not len(self._keys) or not part.may_match(ColumnRange(source, *self._bounds)):
+            return part.only(np.empty(0, np.uint16))
+        column = part.column(source)
+        values = (column.fill_null(0) if column.null_count else column).to_numpy().astype(np.int64, copy=False)
+        if self._table is None:
+            found = self._keys.take(self._keys.searchsorted(values), mode="clip") == values
+        else:
+            found = self._table.take(values - self._first if self._first else values, mode="clip")
+        return part.only(found.nonzero()[0])

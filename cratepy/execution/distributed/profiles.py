@@ -1,0 +1,73 @@
+"""What the phases of an EXPLAIN ANALYZE did on each node, kept there until its handler asks."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
+from cratepy.execution.engine.measures import FRAMES, operator_lines
+from cratepy.execution.jobs import Operation
+from cratepy.model.plan import QueryPlan
+
+PROFILE: Final = "jobs/profile"
+
+
+class Profile(msgspec.Struct, frozen=True):
+    """The request, without lines, and the reply."""
+
+    job_id: str
+    lines: tuple[str, ...] = ()
+
+
+class Profiles:
+    """One per node; on the event loop."""
+
+    def __init__(self) -> None:
+        self._lines: dict[str, list[str]] = {}
+
+    def register(self, cluster: ClusterService) -> None:
+        cluster.transport.register(PROFILE, Profile, lambda _source, asked: self._take(asked.job_id))
+
+    @contextlib.contextmanager
+    def measuring(self, title: str, operation: Operation, clock: Clock) -> Iterator[None]:
+        frames: list[Any] = []
+        began, before = clock.monotonic(), FRAMES.set(frames)
+        try:
+            yield
+        finally:
+            FRAMES.reset(before)
+            lines = self._lines.setdefault(operation.entry.job_id, [])
+            lines.append(
+                f"{title}: rows={operation.rows_given}, time={(clock.monotonic() - began) * 1000:.3f} ms, "
+                f"read={operation.rows_read} rows, sent={operation.bytes_sent} bytes"
+            )
+            # What has failed has no plan to ask.
+            if not isinstance(sys.exception(), Exception):
+                lines += [line for frame in frames for line in operator_lines(frame.execution_plan(), 1)]
+            if len(self._lines) > limits.PROFILES_MAX:
+                del self._lines[next(iter(self._lines))]
+
+    async def gathered(self, job_id: str, plan: QueryPlan, cluster: ClusterService) -> list[str]:
+        lines: list[str] = []
+        phases = [phase for one in (plan, *(sub.plan for sub in plan.subplans)) for phase in one.phases]
+        for node_id in sorted({node_id for phase in phases for node_id in phase.nodes} - {cluster.node_id}):
+            try:
+                reply: Profile = await cluster.transport.request(
+                    node_id, PROFILE, Profile(job_id), reply_type=Profile, timeout_s=limits.JOB_MESSAGE_TIMEOUT_S
+                )
+            except (PeerUnavailable, RequestTimeout, CrateError):
+                lines.append(f"Node {node_id} gave no figures")
+            else:
+                lines += reply.lines
+        return [*lines, *self._take(job_id).lines]
+
+    def _take(self, job_id: str) -> Profile:
+        return Profile(job_id, tuple(self._lines.pop(job_id, ())))

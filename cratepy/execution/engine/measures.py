@@ -1,0 +1,31 @@
+"""Rows and time of the engine's operators, for EXPLAIN ANALYZE. Whoever sets :data:`FRAMES` is given what the engine runs in that task."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextvars import ContextVar
+from typing import Any, Final
+
+FRAMES: Final[ContextVar[list[Any] | None]] = ContextVar("frames", default=None)
+#: Operators that only pass rows between the engine's threads.
+_PLUMBING: Final = frozenset({"CoalescePartitions", "CoalesceBatches", "Repartition", "Cooperative", "Projection"})
+_NAMES: Final = {"DataSource": "Read", "Dataset": "Read block by block"}
+_DETAILS: Final = re.compile(r"join_type=(\w+)|(TopK)|AggregateExec: mode=(Partial|Final)")
+
+
+def operator_lines(plan: Any, depth: int, carried_ns: int = 0) -> Iterator[str]:
+    """Indented. Times are the operator's own, summed over threads; plumbing and projections count to the operator below."""
+    text, metrics = plan.display(), plan.metrics()
+    name = re.split(r"Exec|\W", text, maxsplit=1)[0]
+    spent_ns = carried_ns + ((metrics and metrics.elapsed_compute) or 0)
+    if name not in _PLUMBING:
+        detail = _DETAILS.search(text)
+        line = "  " * depth + _NAMES.get(name, name) + (f"[{''.join(detail.groups(''))}]" if detail else "")
+        if metrics and metrics.output_rows is not None:
+            line += f": rows={metrics.output_rows}, time={spent_ns / 1e6:.3f} ms"
+            line += f", spilled={metrics.spilled_bytes} bytes" if metrics.spilled_bytes else ""
+        yield line
+        depth, spent_ns = depth + 1, 0
+    for child in plan.children():
+        yield from operator_lines(child, depth, spent_ns)

@@ -1,0 +1,75 @@
+"""An input that the engine reads part by part, on its own threads, so that a scan needs little memory however large its table is.
+
+The only table that DataFusion pulls from Python in several partitions is a pyarrow dataset. Of that it calls ``schema``, ``scanner`` and
+``get_fragments``, of a fragment ``scanner``, and of a scanner ``projected_schema`` and ``to_batches`` (datafusion-python, dataset_exec.rs).
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.dataset
+
+from cratepy.execution.batches import compact
+from cratepy.execution.engine.expressions import opaque
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.kernels import Notes
+from cratepy.model.arrow import arrow_schema
+from cratepy.records import dataclass
+
+
+def register_streamed(
+    session: Any, name: str, given: FragmentInput, notes: Notes, *, partitions: int, batch_rows: int, compacts: bool
+) -> None:
+    """``compacts``: a batch holds only its own texts. The pool charges each for all buffers that it refers to."""
+    schema = arrow_schema(given.columns)
+
+    def batches(first: int) -> Iterator[pa.RecordBatch]:
+        here = [batch for partition in given.partitions for batch in partition][first::partitions]
+        for whole in itertools.chain(here, (notes.guarded(part.read) for part in given.unread[first::partitions])):
+            for start in range(0, whole.num_rows, batch_rows):
+                batch = whole.slice(start, batch_rows)
+                yield notes.guarded(compact, batch) if compacts else batch
+
+    fragments = [_Reader(partial(batches, first), schema) for first in range(partitions)]
+    session.register_dataset(f"{name}_parts", _Dataset(fragments))
+    # Conditions on plain columns would be left to the dataset, and Arrow compares in its own way.
+    shown = ", ".join(f"{opaque(column)} AS {column}" for column in schema.names)
+    session.sql(f"CREATE VIEW {name} AS SELECT {shown} FROM {name}_parts")
+
+
+@dataclass(frozen=True, slots=True)
+class _Reader:
+    """A fragment, and its scanner."""
+
+    batches: Callable[[], Iterable[pa.RecordBatch]]
+    projected_schema: pa.Schema
+
+    def scanner(self, *_: Any, columns: Sequence[str] | None = None, filter: Any = None, **_options: Any) -> _Reader:
+        """A filter that gets here names no column."""
+        schema = self.projected_schema
+        has_rows = filter is None or pa.table({"any": [0]}).filter(filter).num_rows
+        wanted = schema if columns is None else pa.schema(map(schema.field, columns))
+        return _Reader(self.batches if has_rows else list, wanted)
+
+    def to_batches(self) -> Iterator[pa.RecordBatch]:
+        return (batch.select(self.projected_schema.names) for batch in self.batches())
+
+
+class _Dataset(pyarrow.dataset.Dataset):
+    def __init__(self, fragments: list[_Reader]) -> None:
+        self._fragments = fragments
+
+    @property
+    def schema(self) -> pa.Schema:
+        return self._fragments[0].projected_schema
+
+    def scanner(self, **options: Any) -> _Reader:
+        return self._fragments[0].scanner(**options)
+
+    def get_fragments(self, filter: Any = None) -> list[_Reader]:
+        return self._fragments

@@ -1,0 +1,43 @@
+"""pg_stats: what this node's planner knows of columns."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.execution.upkeep.column_statistics import column_statistics
+from cratepy.model.names import RelationName
+from cratepy.model.roles import Access
+from cratepy.storage.shard import Shard
+
+
+def _pg_stats(view: SystemView) -> Iterator[Row]:
+    access = Access(view.state.roles, view.context.user)
+    shards: dict[RelationName, list[Shard]] = {}
+    for shard in view.local.shards():
+        if shard.table_uuid in view.state.tables:
+            shards.setdefault(view.state.tables[shard.table_uuid].definition.name, []).append(shard)
+    for table in view.state.tables.values():
+        name = table.definition.name
+        # Bounds are values of the table.
+        if not table.definition.is_relation or not access.may("DQL", name.schema, name.name):
+            continue
+        own = shards.get(name, [])
+        rows = sum(segment.rows for shard in own for segment in shard.segments())
+        for column in table.definition.columns:
+            if known := column_statistics(own, f"c{column.oid}"):
+                yield {
+                    "schemaname": name.schema,
+                    "tablename": name.name,
+                    "attname": column.name,
+                    "inherited": False,
+                    "null_frac": known.null_share,
+                    "avg_width": math.ceil(known.stored_bytes),
+                    "n_distinct": float(known.distinct) if known.distinct < rows else known.null_share - 1,
+                    "histogram_bounds": known.bounds and [str(bound).lower() for bound in known.bounds],
+                }
+
+
+PROVIDERS: Final[Mapping[str, Provider]] = {"pg_stats": _pg_stats}

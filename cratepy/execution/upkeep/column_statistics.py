@@ -1,0 +1,65 @@
+"""Statistics of columns, out of what segments say of their blocks: no row is read, and they are as new as the last refresh.
+
+Rows are spread by hash, so the shards of this node are a sample of the table. A node without any knows nothing.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.model.arrow import MS_PER_DAY
+from cratepy.model.statistics import ColumnStatistics
+from cratepy.storage.encoding import Encoding, Piece
+from cratepy.storage.shard import Shard
+
+_T = TypeVar("_T")
+_FLAGS: Final = 4
+
+
+def column_statistics(shards: Sequence[Shard], source: str) -> ColumnStatistics | None:
+    segments = _sample([segment for shard in _sample(shards) for segment in shard.segments()])
+    blocks = _sample([block for segment in segments for block in _sample(segment.blocks)])
+    pieces = [(piece, block.row_count) for block in blocks if (piece := block.described(source))]
+    if not pieces:
+        return None
+    rows = sum(block.row_count for block in blocks)
+    filled = [(piece, count - piece.null_count) for piece, count in pieces if piece.null_count < count]
+    distinct = _distinct(*max(filled, key=lambda pair: pair[1])) if filled else 0.0
+    ends = [end for piece, _ in filled for end in (piece.minimum, piece.maximum)]
+    numbers = [end for end in ends if isinstance(end, int | float) and math.isfinite(end)]
+    bounds = (min(numbers), max(numbers)) if numbers else None
+    if bounds and isinstance(bounds[0], int):
+        is_date = any(block.schema.field(source).type == pa.date32() for block in blocks[-1:] if block.has(source))
+        distinct = min(distinct, (bounds[1] - bounds[0]) // (MS_PER_DAY if is_date else 1) + 1)
+    return ColumnStatistics(
+        bounds=bounds,
+        null_share=1 - sum(count for _, count in filled) / rows,
+        distinct=max(distinct, len(set(ends) - {None})),
+        stored_bytes=sum(piece.size for piece, _ in pieces) / rows,
+    )
+
+
+def _distinct(piece: Piece, values: int) -> float:
+    """A dictionary that is short for its block has nearly all values of the column; a long one has few of them."""
+    if (
+        isinstance(piece.minimum, str)
+        and isinstance(piece.maximum, str)
+        and piece.encoding is Encoding.PLAIN
+        and (piece.width, piece.step) == (0, 1)
+    ):
+        # Single letters are smaller without a dictionary. They are flags, of which there are few.
+        return min(_FLAGS, ord(piece.maximum) - ord(piece.minimum) + 1)
+    if piece.encoding is not Encoding.DICTIONARY or piece.count >= values:
+        return math.inf
+    return round(piece.count / (1 - (piece.count / values) ** 2))
+
+
+def _sample(items: Sequence[_T]) -> Sequence[_T]:
+    """Evenly spaced, with the first and the last."""
+    count = limits.STATISTICS_SAMPLE
+    return items if len(items) <= count else [items[i * (len(items) - 1) // (count - 1)] for i in range(count)]

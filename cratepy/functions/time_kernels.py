@@ -1,0 +1,98 @@
+"""Functions of times over whole arrays. They know nothing of calendars and zones: the row functions are asked once for each day,
+hour or other part that occurs, and the answers are dealt out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.arrow_kernels import is_repeated
+from cratepy.functions.intervals import DAY_MS
+from cratepy.functions.signatures import ArrowMaker
+from cratepy.model import compute as pc
+from cratepy.model.arrow import arrow_type, from_arrow
+from cratepy.model.types import DataType
+
+#: Beyond it sums of milliseconds could overflow.
+_MS_MAX: Final = 2**60
+_PATTERN_PARTS_MAX: Final = 64
+_PATTERN_CHARS_MAX: Final = 512
+
+#: Which digits of a timestamp a part of a pattern shows: their unit and that of the next larger ones, in milliseconds; 0: all above.
+Digits = tuple[int, int]
+DAY: Final[Digits] = (DAY_MS, 0)
+HOUR: Final[Digits] = (3_600_000, DAY_MS)
+MINUTE: Final[Digits] = (60_000, 3_600_000)
+SECOND: Final[Digits] = (1_000, 60_000)
+SECOND_OF_DAY: Final[Digits] = (1_000, DAY_MS)
+FRACTION: Final[Digits] = (1, 1_000)
+
+
+def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
+    """``compute`` gets the argument at ``place`` as milliseconds in numpy, and the one value of each other. It may decline by None."""
+
+    def make(types: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+        def kernel(*arrays: Any) -> Any:
+            times = arrays[place]
+            others = [_only(array, kind) for array, kind in zip(arrays, types, strict=True) if array is not times]
+            if None in others or times.null_count == len(times):
+                return None
+            values = times.cast(pa.timestamp("ms")).cast(pa.int64()).fill_null(0).to_numpy()
+            found = compute(values, *others) if values.min() > -_MS_MAX and values.max() < _MS_MAX else None
+            if found is None:
+                return None
+            found = pa.array(found) if isinstance(found, np.ndarray) else found
+            return (pc.if_else(times.is_valid(), found, None) if times.null_count else found).cast(arrow_type(result))
+
+        return None if types[place].kind == "interval" else kernel
+
+    return make
+
+
+def _only(array: Any, kind: DataType) -> Any:
+    return from_arrow(array[:1], kind)[0] if is_repeated(array) else None
+
+
+def _distinct(values: np.ndarray) -> tuple[list[int], np.ndarray]:
+    encoded = pa.array(values).dictionary_encode()
+    return encoded.dictionary.to_pylist(), encoded.indices.to_numpy()
+
+
+def by_day(compute: Callable[[int], int], values: np.ndarray) -> np.ndarray:
+    days, places = _distinct(values // DAY_MS)
+    return np.array([compute(day * DAY_MS) for day in days])[places]
+
+
+def shifted(values: np.ndarray, shift: Callable[[int], int]) -> np.ndarray:
+    """Into or out of a zone. Only on days when its clocks are changed each row is asked for."""
+    offsets = by_day(lambda start: shift(start) - start, values)
+    changing = np.flatnonzero(offsets != by_day(lambda start: shift(start + DAY_MS) - start - DAY_MS, values))
+    found = values + offsets
+    found[changing] = list(map(shift, values[changing].tolist()))
+    return found
+
+
+def formatted(
+    values: np.ndarray,
+    pattern: str,
+    part: re.Pattern[str],
+    digits: Callable[[re.Match[str]], Digits],
+    write: Callable[[str, int], str],
+) -> Any:
+    """``part`` finds what ``write`` replaces in a pattern."""
+    if len(pattern) > _PATTERN_CHARS_MAX or not 0 < len(parts := list(part.finditer(pattern))) <= _PATTERN_PARTS_MAX:
+        return None
+    texts, end = [], 0
+    for found in parts:
+        unit, above = digits(found)
+        shown, places = _distinct((values % above if above else values) // unit)
+        texts.append(
+            pa.array([pattern[end : found.start()] + write(found[0], one * unit) for one in shown]).take(places)
+        )
+        end = found.end()
+    return pc.binary_join_element_wise(*texts, pattern[end:], "")

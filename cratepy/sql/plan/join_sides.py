@@ -1,0 +1,48 @@
+"""Tells each join what is known of its sides, before exchanges hide where their rows come from."""
+
+from __future__ import annotations
+
+import msgspec
+
+from cratepy.model.expressions import Column
+from cratepy.model.relations import Aggregation, Filter, Join, Limit, Project, Relation, Scan, Sort, children
+from cratepy.sql.plan.estimates import Estimates
+from cratepy.sql.plan.joining import equal_pairs
+from cratepy.sql.plan.likely_rows import likely_rows
+from cratepy.sql.plan.walk import map_relations, output_ids
+
+
+def with_known_sides(relation: Relation, estimates: Estimates) -> Relation:
+    def change(join: Relation) -> Relation:
+        if not isinstance(join, Join):
+            return join
+        left, right = likely_rows(join.left, estimates), likely_rows(join.right, estimates)
+        return msgspec.structs.replace(
+            join,
+            likely_rows=None if left is None or right is None else (left, right),
+            follows_key=any(_is_unique(side, _equated(join), estimates) for side in children(join)),
+        )
+
+    return map_relations(relation, change)
+
+
+def _equated(join: Join) -> set[int]:
+    return {key.id for pair in equal_pairs(join) for key in pair if isinstance(key, Column)}
+
+
+def _is_unique(relation: Relation, ids: set[int], estimates: Estimates) -> bool:
+    """Whether no two rows have the same values in these columns. That is sure, not a guess."""
+    match relation:
+        case Scan():
+            return estimates.has_key(relation, ids)
+        case Aggregation():
+            return all(key.id in ids for key in relation.keys)
+        case Project():
+            below = {i.expression.id for i in relation.items if i.id in ids and isinstance(i.expression, Column)}
+            return _is_unique(relation.child, below, estimates)
+        case Filter(child=child) | Sort(child=child) | Limit(child=child) | Join(kind="semi" | "anti", left=child):
+            return _is_unique(child, ids, estimates)
+        case Join(kind="inner", follows_key=True, left=left, right=right):
+            one, other = (left, right) if ids & output_ids(left) else (right, left)
+            return _is_unique(one, ids, estimates) and _is_unique(other, _equated(relation), estimates)
+    return False

@@ -1,0 +1,50 @@
+"""What an OR over several tables says about each, and what all its branches have in common, as conditions of their own.
+
+    (a.k = b.k AND a.x = 1 AND b.y = 2) OR (a.k = b.k AND a.x = 3 AND b.y = 4)
+
+gives ``a.k = b.k``, by which rows are joined, and ``a.x = 1 OR a.x = 3`` and ``b.y = 2 OR b.y = 4``, which sink into the scans.
+Applied once, before the rules.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Sequence
+
+from cratepy import limits
+from cratepy.functions.failing import may_fail
+from cratepy.model.expressions import TRUE, Call, Expression, conjuncts, disjuncts
+from cratepy.model.relations import Filter, Join, Relation, Scan
+from cratepy.model.types import BOOLEAN
+from cratepy.sql.plan.volatility import is_volatile
+from cratepy.sql.plan.walk import columns_of, conjunction, map_expressions, map_relations, operators, output_ids
+
+
+def split_disjunctions(relation: Relation) -> Relation:
+    tables = [output_ids(operator) for operator in operators(relation) if isinstance(operator, Scan)]
+
+    def split(predicate: Expression) -> Expression:
+        written = conjuncts(predicate)
+        parts = [part for condition in written for part in _parts(condition, tables)]
+        return predicate if parts == written else conjunction(parts) or TRUE
+
+    if len(tables) < 2:
+        return relation
+    return map_relations(relation, lambda one: map_expressions(one, split) if isinstance(one, Filter | Join) else one)
+
+
+def _parts(condition: Expression, tables: Sequence[frozenset[int]]) -> list[Expression]:
+    branches, named = [conjuncts(branch) for branch in disjuncts(condition)], columns_of(condition)
+    if len(branches) < 2 or sum(map(len, branches)) > limits.SPLIT_DISJUNCTION_PARTS_MAX:
+        return [condition]
+    if any(named <= table for table in tables) or may_fail(condition) or is_volatile(condition):
+        return [condition]
+    common = [part for part in branches[0] if all(part in branch for branch in branches)]
+    branches = [[part for part in branch if part not in common] for branch in branches]
+    own = [[[part for part in branch if set() < columns_of(part) <= table] for branch in branches] for table in tables]
+    return [*common, *(_either(of_table) for of_table in (*own, branches) if all(of_table))]
+
+
+def _either(branches: Sequence[Sequence[Expression]]) -> Expression:
+    whole = [conjunction(branch) or TRUE for branch in branches]
+    return functools.reduce(lambda one, other: Call("op_or", (one, other), BOOLEAN), whole)

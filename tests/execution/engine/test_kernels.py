@@ -1,0 +1,73 @@
+"""Kernels that need constant arguments, or many rows, against the row functions."""
+
+import random
+
+import pytest
+import trio
+
+from cratepy.execution.engine.inputs import rows_input
+from cratepy.functions.formatting import _MYSQL, _POSTGRES
+from cratepy.model.expressions import Call, Column, Literal
+from cratepy.model.relations import OutputColumn
+from cratepy.model.types import INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ
+from tests.execution.engine.test_functions import computed, expected
+
+CHANCE = random.Random(1)
+#: Around changes of the clocks in Berlin and on Lord Howe Island, and anywhere.
+TIMES = [
+    None,
+    *(at + step * 1_799_999 for at in (1711846800000, 1729990800000, 1712415600000) for step in range(-60, 60)),
+    *(CHANCE.randrange(-(10**13), 10**13) for _ in range(100)),
+]
+TIME, WORD = Column(1, "x", TIMESTAMPTZ), Column(1, "x", TEXT)
+ZONES = ("Europe/Berlin", "Australia/Lord_Howe", "-03:30")
+
+
+def call(name, result, *arguments):
+    return Call(name, tuple(Literal(one, TEXT) if isinstance(one, str) else one for one in arguments), result)
+
+
+def check(engine, expression, values):
+    (column,) = (one for one in expression.arguments if isinstance(one, Column))
+    given = rows_input((OutputColumn(1, "x", column.type),), [(value,) for value in values])
+    wanted = [expected(expression, {1: value}) for value in values]
+    assert trio.run(computed, engine, expression, given) == next(
+        (one for one in wanted if isinstance(one, type)), wanted
+    ), expression
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        call("date_format", TEXT, TIME),
+        *(
+            call("date_format", TEXT, " %".join(["a", *_MYSQL, "%", "q", ""]), zone, TIME)
+            for zone in (*ZONES, "nowhere")
+        ),
+        *(call("to_char", TEXT, TIME, "th/".join([*_POSTGRES][half::2]) + '"HH" x') for half in (0, 1)),
+        *(
+            call("date_trunc", TIMESTAMPTZ, unit, zone, TIME)
+            for unit in ("minute", "hour", "day", "week", "year")
+            for zone in ZONES
+        ),
+        *(call("timezone", TIMESTAMP, zone, TIME) for zone in ZONES),
+        *(call("timezone", TIMESTAMPTZ, zone, Column(1, "x", TIMESTAMP)) for zone in ZONES),
+        call("date_bin", TIMESTAMPTZ, Literal([0, 1, 7], INTERVAL), TIME, Literal(-12345, TIMESTAMPTZ)),
+    ],
+)
+def test_times(engine, expression):
+    check(engine, expression, TIMES)
+
+
+def test_equal_rows_get_equal_values(engine):
+    for expression in (call("initcap", TEXT, WORD), call("concat_ws", TEXT, "-", WORD, "z")):
+        check(engine, expression, ["", None, "a b", "longer than a view is", "longer than a view"] * 100)
+
+
+def test_patterns_mean_the_same_to_the_engine(engine):
+    chance = random.Random(2)
+    atoms = ["a", "b*", "/", ".", ".*", ".+?", "[^/]+", "[a-b]?", "(a|ab)", "(.*)", "(?:b/)?", "(b)?", r"\."]
+    texts = ["".join(chance.choices("aab/.é", k=chance.randrange(6))) for _ in range(60)] + ["a\n", "a\nb", "a\r", None]
+    for _ in range(150):
+        pattern = chance.choice(["", "^"]) + "".join(chance.choices(atoms, k=3)) + chance.choice(["", "$", ".*$", "|b"])
+        check(engine, call("regexp_replace", TEXT, WORD, pattern, chance.choice(["", "$1", "<$1x"])), texts)

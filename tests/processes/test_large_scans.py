@@ -1,0 +1,171 @@
+"""Tables of many blocks: every way that reads less gives DuckDB's answer, and does read less."""
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import duckdb
+import psycopg
+import pytest
+
+from demo.answers import difference
+from demo.processes import Cluster, polls
+
+ROWS = 400_000
+SETUP = (
+    "CREATE TABLE facts (id bigint PRIMARY KEY, k int, far bigint, x double precision, s text, hidden int /*INDEX OFF*/) /*CLUSTERED INTO 12 SHARDS*/",
+    f"""INSERT INTO facts SELECT n, nullif(n * 7919 % 5000 - 100, 7), (n % 1000 - 500) * 18000000000000000, nullif(n * 104729 % 99991, 5),
+        'text number ' || (n * 31 % 100003), n % 5000 FROM generate_series(1::bigint, {ROWS}::bigint) g(n)""",
+    "CREATE TABLE kinds (k int PRIMARY KEY, far bigint, name text)",
+    "INSERT INTO kinds SELECT n, (n % 500) * 18000000000000000, 'kind ' || n % 700 FROM generate_series(-200::bigint, 5200::bigint) g(n)",
+    "DELETE FROM facts WHERE id % 97 = 0",
+)
+GROUPED = "(SELECT {0}, count(*) AS n FROM facts GROUP BY {0})"
+FEW = "(SELECT * FROM kinds WHERE name IN ('kind 0', 'kind 7', 'kind -3'))"
+QUERIES = [
+    *(
+        f"SELECT * FROM facts WHERE {one}"
+        for one in (
+            "k = 12",
+            "k IN (-100, 7, 4899, NULL)",
+            "k IN (1.5, 2)",
+            "x BETWEEN 3 AND 9",
+            "x > 99988",
+            "s LIKE 'text number 9999%'",
+            "s = 'none'",
+            "k = 1 OR k = 3",
+        )
+    ),
+    *(
+        f"SELECT * FROM facts {where} ORDER BY {key}, id LIMIT 7 OFFSET 2"
+        for where in ("", "WHERE k % 1000 = 1")
+        for key in ("id DESC", "x NULLS FIRST", "x DESC NULLS LAST", "k NULLS LAST", "s")
+    ),
+    *(
+        f"SELECT count(*), sum(n), count(name) FROM {FEW} d {kind} JOIN {GROUPED.format(key)} f ON d.{key} = f.{key}"
+        for kind in ("INNER", "LEFT", "RIGHT", "FULL")
+        for key in ("k", "far")
+    ),
+    *(
+        f"SELECT count(*) FROM facts f JOIN kinds d ON f.k = d.k WHERE {test} (SELECT 1 FROM {FEW} e WHERE e.k = d.k)"
+        for test in ("EXISTS", "NOT EXISTS")
+    ),
+    f"SELECT count(*), count(f.id) FROM {FEW} e JOIN (kinds d LEFT JOIN facts f ON d.k = f.k) ON e.k = d.k",
+    "SELECT count(*) FROM facts f, kinds d WHERE (f.k = d.k AND x < 900 AND name = 'kind 1') OR (f.k = d.k AND name = 'kind 2')",
+    "SELECT count(*), max(x) FROM facts WHERE now() < '2000-01-01'::timestamptz",
+    "SELECT split_part(name, ' ', 2), count(*) FROM facts JOIN kinds USING (k) GROUP BY 1",
+]
+MANY_GROUPS = "SELECT count(*), max(n) FROM (SELECT id, s, count(*) AS n FROM facts GROUP BY 1, 2) g"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("large"), size=1, settings=("memory.limit=512mb",)) as cluster:
+        (node,) = cluster.nodes
+        for statement in SETUP:
+            node.sql(re.sub(r"/\*|\*/", "", statement))
+            node.sql("REFRESH TABLE facts")
+        node.sql("REFRESH TABLE kinds")
+        for _ in polls(10):
+            if "rows=5401" in str(node.sql("EXPLAIN (COSTS true) SELECT * FROM kinds")):
+                break
+        yield node
+
+
+@pytest.fixture(scope="module")
+def duck():
+    with duckdb.connect() as connection:
+        for statement in SETUP:
+            connection.execute(statement)
+        yield connection
+
+
+@pytest.fixture
+def session(node):
+    with psycopg.connect(node.dsn, autocommit=True) as connection:
+        yield connection
+
+
+def figure(session, sql, name):
+    text = session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
+    return sum(map(int, re.findall(rf"{name}=(\d+)", text)))
+
+
+@pytest.mark.parametrize("sql", QUERIES)
+def test_all_ways_give_the_same(session, duck, sql):
+    for closed in ("", "short_fragments", "whole_scans", "all"):
+        session.execute(f"SET closed_access_paths = '{closed}'")
+        assert not difference(
+            session.execute(sql).fetchall(), duck.execute(sql).fetchall(), is_ordered="ORDER" in sql
+        ), closed
+
+
+@pytest.mark.parametrize(
+    ("path", "sql"),
+    [
+        ("column_index", "SELECT * FROM facts WHERE k = 44"),
+        ("late_reading", "SELECT * FROM facts ORDER BY x LIMIT 5"),
+        ("join_filters", f"SELECT n FROM {FEW} d JOIN {GROUPED.format('k')} f USING (k)"),
+    ],
+)
+def test_a_path_reads_less(session, path, sql):
+    assert any(figure(session, sql, "read") < ROWS / 20 for _ in range(8))
+    session.execute(f"SET closed_access_paths = '{path}'")
+    assert figure(session, sql, "read") > ROWS / 2
+
+
+def test_index_off_gets_none(session):
+    assert all(figure(session, "SELECT * FROM facts WHERE hidden = 44", "read") > ROWS / 2 for _ in range(4))
+
+
+def test_statistics_need_no_analyze(session):
+    sql = "SELECT n_distinct, histogram_bounds FROM pg_stats WHERE tablename = 'facts' AND attname = 'k'"
+    assert session.execute(sql).fetchall() == [(5000, ["-100", "4899"])]
+    ((plan,),) = session.execute("EXPLAIN (COSTS true) SELECT id FROM facts WHERE k >= 0 AND k < 500")
+    assert int(re.search(r"rows=(\d+)", plan)[1]) == pytest.approx(ROWS / 10, rel=0.1)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        MANY_GROUPS,
+        "SELECT sum(a.k - b.k) FROM facts a JOIN facts b ON a.id = b.id + 1 AND a.s <> b.s",
+        "SELECT count(c.s), max(a.s) FROM facts a JOIN facts b ON a.id = b.id + 1 LEFT JOIN facts c ON c.id = b.id * 2 WHERE NOT EXISTS (SELECT 1 FROM facts d WHERE d.id = a.id * 3)",
+    ],
+)
+def test_a_small_limit_spills(session, duck, sql):
+    session.execute(f'SET "memory.operation_limit" = {16 * 2**20}')
+    assert session.execute(sql).fetchall() == duck.execute(sql).fetchall()
+    assert figure(session, sql, "spilled") > 0
+
+
+def test_what_cannot_spill_names_limit_and_setting(session):
+    session.execute('SET "memory.operation_limit" = 2000000')
+    with pytest.raises(psycopg.Error, match=r"2000000 bytes.*memory\.operation_limit"):
+        session.execute("SELECT array_length(array_agg(s), 1) FROM facts")
+
+
+def test_ten_large_statements_at_once_finish(node):
+    with ThreadPoolExecutor(10) as threads:
+        answers = [answer["rows"] for answer in threads.map(node.sql, [MANY_GROUPS] * 10)]
+    assert answers == [[[ROWS - ROWS // 97, 1]]] * 10
+
+
+def test_sums_of_one_column_are_shared(session):
+    sql = "SELECT g, sum(v + 1), sum(v + 70000), max(v) FROM unnest([1, 1, 1, 2], [5, NULL, 32767, NULL]::smallint[]) t(g, v) GROUP BY g ORDER BY g"
+    assert session.execute(sql).fetchall() == [(1, 32774, 172772, 32767), (2, None, None, None)]
+
+
+def test_explain_names_what_runs_in_python(session):
+    ((plan,),) = session.execute("EXPLAIN SELECT initcap(s), upper(s), date_format(id) FROM facts")
+    assert plan.endswith("In Python, row by row: initcap")
+
+
+def test_each_node_tells_its_work_and_rows_travel_compressed(cluster):
+    with psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as session:
+        session.execute("CREATE TABLE travelling (s text) CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 0)")
+        session.execute("INSERT INTO travelling SELECT repeat('x', 100) || n FROM generate_series(1, 30000) g(n)")
+        sql = "SELECT s FROM travelling"
+        assert sorted(int(s[100:]) for (s,) in session.execute(sql)) == list(range(1, 30001))
+        assert figure(session, sql, "read") == 30_000
+        assert 0 < figure(session, sql, "sent") < 1_000_000
+        session.execute("DROP TABLE travelling")
