@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import field
 from ipaddress import ip_network
 from pathlib import Path
@@ -107,6 +107,12 @@ class NodeConfig:
     cluster_bootstrap_expect: int = 0
     #: What the node sizes its pools, caches and buffers by; 0: all that its machine or container has.
     memory_limit: int = 0
+    log_format: str = "text"
+    #: 0: none is logged.
+    log_slow_statement_threshold_s: float = 0.0
+    tracing_endpoint: str = ""
+    #: Of the statements whose clients name no trace.
+    tracing_sample_ratio: float = 0.01
     statement_max_length: int = limits.STATEMENT_CHARS_MAX
     http_max_content_length: int = limits.HTTP_BODY_BYTES_MAX
     #: Everything that was given, by setting name, as written: for sys.cluster and for services with settings of their own.
@@ -357,6 +363,24 @@ def _no_master_block(name: str, value: Any) -> str:
     return str(value)
 
 
+def _log_format(name: str, value: Any) -> str:
+    if value not in ("text", "json"):
+        raise ConfigError(f"setting [{name}] must be text or json, got [{value}]")
+    return str(value)
+
+
+def _url(name: str, value: Any) -> str:
+    if not str(value).startswith(("http://", "https://")):
+        raise ConfigError(f"setting [{name}] must begin with http:// or https://")
+    return str(value)
+
+
+def _ratio(name: str, value: Any) -> float:
+    if not re.fullmatch(r"[0-9]+(\.[0-9]+)?(e-[0-9]+)?", str(value)) or float(value) > 1:
+        raise ConfigError(f"setting [{name}] must be a number from 0 to 1, got [{value}]")
+    return float(value)
+
+
 def _count(name: str, value: Any) -> int:
     if not re.fullmatch(r"[0-9]{1,9}", str(value).strip()):
         raise ConfigError(f"setting [{name}] must be a whole number of at most nine digits, got [{value}]")
@@ -436,6 +460,10 @@ _READERS: Final[dict[str, tuple[str, Any]]] = {
     "discovery.zen.no_master_block": ("cluster_no_master_block", _no_master_block),
     "cluster.bootstrap_expect": ("cluster_bootstrap_expect", _count),
     "memory.limit": ("memory_limit", _memory_bytes),
+    "log.format": ("log_format", _log_format),
+    "log.slow_statement_threshold": ("log_slow_statement_threshold_s", _pause),
+    "tracing.endpoint": ("tracing_endpoint", _url),
+    "tracing.sample_ratio": ("tracing_sample_ratio", _ratio),
     "statement_max_length": ("statement_max_length", _characters),
     "http.max_content_length": ("http_max_content_length", _body_bytes),
 }
@@ -465,3 +493,17 @@ _GATEWAY: Final[dict[str, tuple[str, Any]]] = {
     "gateway.recover_after_nodes": ("recover_after_nodes", _nodes),
     "gateway.recover_after_time": ("recover_after_time_s", _pause),
 }
+
+#: What a reader takes, for people.
+_TYPES: Final[dict[Any, str]] = {
+    _text: "text", _boolean: "boolean", _networks: "networks", _names: "list", _ports: "ports", _port: "port", _path: "path",
+    _paths: "paths", _host: "host", _discovery_type: "zen, single-node", _memory_bytes: "size", _body_bytes: "size", _seconds: "time",
+    _pause: "time", _retries: "integer", _count: "integer", _nodes: "integer", _characters: "integer", _seed_providers: "file, srv, ec2",
+    _transport_mode: "on, off, legacy", _no_master_block: "write, all", _log_format: "text, json", _url: "URL", _ratio: "0 to 1",
+}  # fmt: skip
+
+
+def node_settings() -> Iterator[tuple[str, str, str]]:
+    """Name, type, and the field that holds it."""
+    for name, (target, read) in (_READERS | _COORDINATION | _GATEWAY).items():
+        yield name, _TYPES[read], target

@@ -760,3 +760,16 @@ WHOLE_ROW_GROUP_BYTES_MAX: Final = 32 * MIB
 WHOLE_ROW_GROUPS_MAX: Final = 4_096
 #: Larger batches travel uncompressed: their receiver unpacks them on the event loop, at some GB a second.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
+
+# --- monitoring ------------------------------------------------------------------------------------------------------
+
+#: Of a statement's text in logs and traces.
+REPORTED_STATEMENT_CHARS_MAX: Final = 2_000
+TRACEPARENT_CHARS_MAX: Final = 64
+#: For one request to the collector of traces.
+TRACES_TIMEOUT_S: Final = 2
+#: How often the event loop's delay is measured.
+LOOP_PROBE_INTERVAL_S: Final = 0.5
+#: The command line shows how far something is that takes longer, and then looks so often.
+PROGRESS_AFTER_S: Final = 2.0
+PROGRESS_INTERVAL_S: Final = 0.5

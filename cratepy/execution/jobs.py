@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
@@ -22,6 +22,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
+from cratepy.execution.tally import Durations, Ended
 from cratepy.model.plan import StatementContext
 
 SUPERUSER = "crate"
@@ -199,6 +200,11 @@ class JobRegistry:
         self._operations: dict[str, Operation] = {}
         self._operation_numbers = itertools.count()
         self._jobs_log = _JobsLog()
+        #: By kind of statement, since the start.
+        self.durations: defaultdict[str, Durations] = defaultdict(Durations)
+        #: Called on the event loop.
+        self.on_statement: list[Callable[[Ended], None]] = []
+        self.on_phase: list[Callable[[Ended], None]] = []
         self._operations_log: deque[OperationLogEntry] = deque(maxlen=limits.OPERATIONS_LOG_MAX)
 
     @property
@@ -240,6 +246,9 @@ class JobRegistry:
         self.begun += 1
         clock, text = self._clock, context.text
         took_s, ended_ms = clock.monotonic() - started, clock.wall_ms()
+        self.durations[classification].add(took_s, error is not None, rowcount)
+        for tell in self.on_statement:
+            tell(Ended(context, classification, ended_ms, took_s, error is not None, rowcount))
         self._jobs_log.add(
             text,
             (context.job_id, context.user, text, context.session_id, classification, ended_ms, error, took_s, rowcount),
@@ -273,7 +282,12 @@ class JobRegistry:
 
     @contextlib.contextmanager
     def operation(
-        self, job_id: str, name: str, *, stopped_by: Callable[[], CrateError | None] = lambda: None
+        self,
+        job_id: str,
+        name: str,
+        *,
+        context: StatementContext | None = None,
+        stopped_by: Callable[[], CrateError | None] = lambda: None,
     ) -> Iterator[Operation]:
         """A phase that runs here, for as long as the block; ``stopped_by`` tells why it was cancelled, if there was an error."""
         entry = OperationEntry(
@@ -294,6 +308,18 @@ class JobRegistry:
         finally:
             del self._operations[entry.id]
             ended_ms = self._clock.wall_ms()
+            if context is not None:
+                for tell in self.on_phase:
+                    tell(
+                        Ended(
+                            context,
+                            name,
+                            ended_ms,
+                            (ended_ms - entry.started_ms) / 1000,
+                            error is not None,
+                            operation.rows_given,
+                        )
+                    )
             self._operations_log.append(
                 OperationLogEntry(operation=operation.snapshot(), ended_ms=ended_ms, error=error)
             )

@@ -195,6 +195,10 @@ class ExecutionService:
         )
 
     @property
+    def jobs(self) -> JobRegistry:
+        return self._jobs
+
+    @property
     def statements_begun(self) -> int:
         """Grows with every statement of this node's clients."""
         return self._jobs.begun

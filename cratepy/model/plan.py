@@ -604,6 +604,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     calls_user_functions: bool = False
     #: EXPLAIN ANALYZE: each node keeps what its phases did, until the handler asks.
     is_profiled: bool = False
+    #: The trace that the client has named, as W3C Trace Context writes it.
+    traceparent: str = ""
     #: What ``set_config`` wrote while the statement ran on its handler, and whether locally; the session takes it over afterwards.
     written_settings: dict[str, tuple[str, bool]] = {}
 

@@ -77,6 +77,22 @@ TABLE_READERS: Final[Mapping[str, str]] = {
     "unassigned.node_left.delayed_timeout": "cratepy.execution.replication.delayed",
     "write.wait_for_active_shards": "cratepy.execution.writes.attempts",
 }
+SESSION_READERS: Final[Mapping[str, str]] = {
+    "application_name": "cratepy.execution.system.pg_session",
+    "catalog_types": "cratepy.sql.compiler",
+    "client_encoding": "cratepy.server.session_settings",
+    "closed_access_paths": "cratepy.model.access_paths",
+    "datestyle": "cratepy.server.session_settings",
+    "error_on_unknown_object_key": "cratepy.sql.analyze",
+    "insert_select_fail_fast": "cratepy.execution.writes",
+    "intervalstyle": "cratepy.server.session_settings",
+    "memory.operation_limit": "cratepy.execution.engine.engine",
+    "read_own_writes": "cratepy.server.session",
+    "search_path": "cratepy.sql.analyze.catalog",
+    "sql_dialect": "cratepy.server.session",
+    "statement_timeout": "cratepy.server.session_settings",
+    "unenforced": "cratepy.sql.analyze",
+}
 #: CrateDB's defaults of the table settings that nothing reads.
 TABLE_DEFAULTS: Final[Mapping[str, SettingValue]] = {
     "mapping.depth.limit": 100,

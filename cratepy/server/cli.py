@@ -1,4 +1,4 @@
-"""The command line: ``cratepy start`` runs one node in the foreground, ``cratepy node`` repairs a stopped one.
+"""The command line: ``cratepy start`` runs one node in the foreground, ``cratepy node`` repairs a stopped one; the others are in ``commands``.
 
 ``-C key=value`` (or ``-Ckey=value``) may be given many times and overrides ``crate.yml``. Exit status 0 after SIGTERM or
 SIGINT, 1 if the node could not start or had to stop, 2 for a wrong command line.
@@ -11,6 +11,7 @@ import faulthandler
 import gc
 import logging
 import os
+import signal
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -24,6 +25,11 @@ from cratepy.server.names import random_node_name
 from cratepy.server.node_tools import add_parser, run_tool
 
 log = logging.getLogger("cratepy.node")
+_FIRST_STEPS = """first steps:
+  cratepy start                    one node, with its data in ./data
+  http://127.0.0.1:4200            its console, in a browser
+  cratepy shell                    SQL in a terminal
+  psql -h 127.0.0.1 -U crate doc   or any client of PostgreSQL"""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -34,12 +40,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _start(parsed)
     if parsed.command == "node":
         return run_tool(parsed, SystemClock())
+    if parsed.command == "config":
+        return _list_settings(parsed.word)
+    if parsed.command in ("shell", "wait"):
+        return _as_client(parsed)
     parser.print_help()
     return 2
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="cratepy", description="A shared-nothing distributed SQL database.")
+    parser = argparse.ArgumentParser(
+        prog="cratepy",
+        description="A shared-nothing distributed SQL database.",
+        epilog=_FIRST_STEPS,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     version = f"cratepy {__version__} (speaks CrateDB {CRATEDB_VERSION})"
     parser.add_argument("--version", "-v", action="version", version=version)
     commands = parser.add_subparsers(dest="command", metavar="COMMAND")
@@ -53,9 +68,52 @@ def _parser() -> argparse.ArgumentParser:
     )
     start.add_argument("--data", type=Path, metavar="DIR", help="data directory (setting path.data; default ./data)")
     start.add_argument("--config", type=Path, metavar="FILE", help="settings file (crate.yml)")
+    shell = commands.add_parser("shell", help="send SQL to a node")
+    shell.add_argument("-c", dest="script", metavar="SQL", help="run this and end")
+    shell.add_argument("--json", action="store_true", help="print each answer as a line of JSON")
+    wait = commands.add_parser("wait", help="wait until a node is ready and all shards have their copies")
+    wait.add_argument(
+        "level", nargs="?", default="green", choices=("joined", "master", "primaries", "green"), help="default: green"
+    )
+    wait.add_argument("--timeout", type=float, default=3600, metavar="SECONDS", help="default: 3600")
+    for client in (shell, wait):
+        client.add_argument("--url", default="http://127.0.0.1:4200", help="default: %(default)s")
+        client.add_argument("--user", "-U", help="the password is taken from CRATEPY_PASSWORD; the shell asks for it")
+    config = commands.add_parser("config", help="list the settings with type, default, unit and what reads them")
+    config.add_argument("word", nargs="?", default="", help="only settings with this in their name")
     add_parser(commands)
     start.add_argument("--verbose", action="store_true", help="log at level DEBUG")
     return parser
+
+
+def _list_settings(word: str) -> int:
+    from cratepy.server.commands.settings_list import Setting, all_settings
+    from cratepy.server.commands.terminal import print_table
+
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # for `| head`
+    found = [setting for setting in all_settings() if word in setting.name]
+    print_table(Setting._fields, found)
+    return 0 if found else 1
+
+
+def _as_client(parsed: argparse.Namespace) -> int:
+    from cratepy.server.commands.client import NodeClient, RequestFailed
+    from cratepy.server.commands.shell import run_shell
+    from cratepy.server.commands.terminal import printable
+    from cratepy.server.commands.waiting import wait_until_ready
+
+    login = parsed.url, parsed.user, os.environ.get("CRATEPY_PASSWORD", "")
+    try:
+        if parsed.command == "shell":
+            run_shell(NodeClient(*login), parsed.script, is_json=parsed.json)
+        else:
+            wait_until_ready(NodeClient(*login, limits.JOB_MESSAGE_TIMEOUT_S), parsed.level, parsed.timeout)
+    except (RequestFailed, CrateError, BrokenPipeError) as error:
+        print(f"cratepy: {printable(str(error))}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 130
+    return 0
 
 
 def _start(parsed: argparse.Namespace) -> int:
@@ -67,7 +125,9 @@ def _start(parsed: argparse.Namespace) -> int:
     sys.setswitchinterval(limits.THREAD_SWITCH_S)
     clock = SystemClock()
     node_name = config.node_name or random_node_name(clock)
-    configure_logging(node_name, level=logging.DEBUG if parsed.verbose else logging.INFO)
+    configure_logging(
+        node_name, level=logging.DEBUG if parsed.verbose else logging.INFO, is_json=config.log_format == "json"
+    )
     faulthandler.enable()  # if the system ends the process, for a file that was cut, say, its last words tell where it was
     # Nothing here multiplies matrices: threads of numpy's for it would compute beside the imports, and take memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")

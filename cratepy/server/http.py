@@ -16,7 +16,7 @@ from cratepy import limits
 from cratepy.protocols.http import replies
 from cratepy.server.authentication import Authenticator
 from cratepy.server.client_tls import ClientTls
-from cratepy.server.http_connection import ExtraPages, HttpConnection, HttpSettings
+from cratepy.server.http_connection import HttpConnection, HttpSettings
 from cratepy.server.listening import ClientListener
 from cratepy.server.session import SessionServices, default_authenticator
 from cratepy.server.sockets import ClientSocket
@@ -29,7 +29,7 @@ _LAST: Final = "connection: close\r\n"
 class HttpServer(ClientListener):
     """``await nursery.start(server.serve, sockets)`` runs it until cancelled.
 
-    ``is_ready`` answers ``/health/ready`` (default: the node has joined); ``pages`` serves further GET paths.
+    ``is_ready`` answers ``/health/ready`` (default: the node has joined); ``metrics`` gives ``/metrics``, on a worker thread.
     """
 
     def __init__(
@@ -38,7 +38,7 @@ class HttpServer(ClientListener):
         *,
         node_name: str,
         is_ready: Callable[[], bool] | None = None,
-        pages: ExtraPages | None = None,
+        metrics: Callable[[], bytes] = bytes,
         authenticator: Authenticator | None = None,
         tls: Callable[[], ClientTls | None] = lambda: None,
         connections_max: int = limits.CONNECTIONS_MAX,
@@ -50,7 +50,7 @@ class HttpServer(ClientListener):
             node_name=node_name,
             is_ready=is_ready or (lambda: services.cluster.is_joined),
             body_bytes_max=body_bytes_max,
-            pages=pages,
+            metrics=metrics,
         )
         self._tls = tls
         self._authenticator = authenticator or default_authenticator(services)

@@ -21,6 +21,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, InternalError, NotJoined, ParsingError, Unauthorized, UnsupportedFeature
 from cratepy.execution.results import BulkItem, Result, runs_of
+from cratepy.model.roles import Access
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
     BodyRefused,
@@ -36,6 +37,7 @@ from cratepy.protocols.http.statements import SqlRequest, flag, parse_body
 from cratepy.records import dataclass
 from cratepy.server.authentication import Authenticator
 from cratepy.server.blobs import BLOB_PATH, answer_blob
+from cratepy.server.console.serving import console_reply, is_for_console
 from cratepy.server.conversations import Conversations
 from cratepy.server.host_based import is_local
 from cratepy.server.http_arguments import BulkArguments, argument_types, fitted
@@ -48,18 +50,15 @@ from cratepy.server.uploads import UPLOAD_PATH, upload
 
 _log = logging.getLogger(__name__)
 
-#: What a page answers: content type and body; None: there is no such page.
-ExtraPages = Callable[[str], tuple[str, bytes] | None]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpSettings:
-    """``is_ready`` tells whether the node should get requests; ``pages`` serves other GET paths (an admin page)."""
+    """``is_ready`` tells whether the node should get requests."""
 
     node_name: str
     is_ready: Callable[[], bool]
     body_bytes_max: int
-    pages: ExtraPages | None = None
+    metrics: Callable[[], bytes]
 
 
 class _BrokenOff(Exception):
@@ -131,7 +130,9 @@ class HttpConnection:
     def _refuse_login(self, error: Unauthorized, headers: Mapping[str, str], *, is_head: bool = False) -> None:
         if "authorization" in headers:  # others are only asked for a password
             self._authenticator.refused_logins.add(self._client.peer_address, error.message)
-        extra = 'www-authenticate: Basic realm="CrateDB Authenticator"\r\nconnection: close\r\n'
+        # At Basic a browser would open its own dialog over the console's form.
+        scheme = "Form" if headers.get("x-requested-with") == "cratepy-console" else "Basic"
+        extra = f'www-authenticate: {scheme} realm="CrateDB Authenticator"\r\nconnection: close\r\n'
         body = error.message.encode() + b"\n"
         self._client.write(replies.reply(401, body, content_type=None, extra=extra, is_head=is_head))
 
@@ -161,6 +162,9 @@ class HttpConnection:
         if request.path.startswith("/health/"):
             self._answer_page(request, extra)
             return request.is_kept_alive
+        if is_for_console(request):
+            self._client.write(await trio.to_thread.run_sync(console_reply, request, extra))
+            return request.is_kept_alive
         try:
             user = await self._login.user(request.headers)
         except NotJoined as error:
@@ -177,10 +181,23 @@ class HttpConnection:
                 self._refuse(Refusal(403, "Pages of other sites may not send statements"))
                 return False
             return await self._answer_sql(request, user, extra)
-        self._answer_page(request, extra)
+        if request.path == "/metrics" and request.method in ("GET", "HEAD"):
+            await self._answer_metrics(user, extra, is_head=request.method == "HEAD")
+        else:
+            self._answer_page(request, extra)
         return request.is_kept_alive
 
     # --- pages -------------------------------------------------------------------------------------------------------
+
+    async def _answer_metrics(self, user: str, extra: str, *, is_head: bool) -> None:
+        status, body = 403, b"/metrics needs DQL on sys.nodes\n"
+        if Access(self._services.cluster.state.roles, user).may("DQL", "sys", "nodes"):
+            status, body = 200, await trio.to_thread.run_sync(self._settings.metrics)
+        self._client.write(
+            replies.reply(
+                status, body, content_type="text/plain; version=0.0.4; charset=utf-8", extra=extra, is_head=is_head
+            )
+        )
 
     def _answer_page(self, request: Request, extra: str) -> None:
         is_head = request.method == "HEAD"
@@ -204,9 +221,6 @@ class HttpConnection:
             return 200, "application/json", b'{"status":"live"}'
         if path == "/health/ready":
             return self._readiness(request.query)
-        page = settings.pages(path) if settings.pages is not None else None
-        if page is not None:
-            return 200, page[0], page[1]
         return 404, None, f"Requested file [{path.lstrip('/')}] was not found".encode()
 
     def _readiness(self, query: str) -> tuple[int, str | None, bytes]:
@@ -247,6 +261,7 @@ class HttpConnection:
     async def _answer_sql(self, request: Request, user: str, extra: str) -> bool:
         started = self._services.clock.monotonic()
         session = self._session_of(request, user)
+        session.traceparent = request.headers.get("traceparent", "")[: limits.TRACEPARENT_CHARS_MAX]
         reply = _SqlReply(
             client=self._client,
             session=session,

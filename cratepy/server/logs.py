@@ -4,18 +4,20 @@
 
     [2026-11-20T13:00:00,000][INFO ][o.e.n.Node               ] [node-1] started
 
-Time in UTC with milliseconds, level padded to 5, logger padded to 25, node name. Our loggers are named after modules; the
-ones that tools look for are printed under the name CrateDB gives them.
+Time in UTC with milliseconds, level padded to 5, logger padded to 25, node name. Loggers are named after modules; only the
+ones that tools look for are printed under the name CrateDB gives them. With ``log.format: json`` a line is an object.
 """
 
 from __future__ import annotations
 
+import datetime
+import json
 import logging
 import sys
 import time
-from typing import Final
+from typing import Any, Final
 
-#: Logger of ours → name printed. Everything else is shortened: cratepy.cluster.service → c.c.service.
+#: Logger of ours → name printed.
 PRINTED_NAMES: Final = {
     "cratepy.node": "o.e.n.Node",
     "cratepy.http": "o.e.h.n.Netty4HttpServerTransport",
@@ -35,7 +37,7 @@ class NodeLogFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         level = _LEVELS.get(record.levelname, record.levelname)
-        name = printed_name(record.name)
+        name = PRINTED_NAMES.get(record.name, record.name)
         message = record.getMessage()
         if not message.isprintable():  # names and texts of clients are in it, and must not look like lines of their own
             message = "".join(part if part.isprintable() else ascii(part)[1:-1] for part in message)
@@ -45,18 +47,28 @@ class NodeLogFormatter(logging.Formatter):
         return line
 
 
-def printed_name(logger_name: str) -> str:
-    """The logger's name as it is printed."""
-    if logger_name in PRINTED_NAMES:
-        return PRINTED_NAMES[logger_name]
-    *packages, last = logger_name.split(".")
-    return ".".join([*(package[0] for package in packages if package), last])
+class JsonLogFormatter(NodeLogFormatter):
+    """Named arguments of a message are fields, too."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        line: dict[str, Any] = {
+            "time": datetime.datetime.fromtimestamp(record.created, datetime.UTC).isoformat(timespec="milliseconds"),
+            "level": record.levelname,
+            "logger": record.name,
+            "node": self._node_name,
+            "message": record.getMessage(),
+        }
+        if isinstance(record.args, dict) and "%(" in str(record.msg):
+            line |= record.args
+        if record.exc_info:
+            line["exception"] = self.formatException(record.exc_info)
+        return json.dumps(line, default=str)
 
 
-def configure_logging(node_name: str, *, level: int = logging.INFO) -> None:
+def configure_logging(node_name: str, *, level: int = logging.INFO, is_json: bool = False) -> None:
     """Log to standard output. Called once, by the command line."""
     handler = logging.StreamHandler(sys.stdout)
-    handler.setFormatter(NodeLogFormatter(node_name))
+    handler.setFormatter((JsonLogFormatter if is_json else NodeLogFormatter)(node_name))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level)

@@ -21,6 +21,7 @@ import platform
 import shutil
 import signal
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 
 import trio
 
@@ -47,6 +48,8 @@ from cratepy.server.client_tls import ClientCertificates, ClientTls
 from cratepy.server.first_user import first_user, make_first_user
 from cratepy.server.host_based import Rule, read_rules, warning
 from cratepy.server.http import HttpServer
+from cratepy.server.monitoring.metrics import Metrics
+from cratepy.server.monitoring.slow_statements import log_if_slow
 from cratepy.server.postgres import PostgresServer
 from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.statement_services import StatementServices
@@ -97,6 +100,7 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
             first_user=user,
             certificates=certificates,
         )
+        node.report_statements(stack, clock)
         try:
             trio.run(node.run)
         except BaseExceptionGroup as group:
@@ -247,6 +251,27 @@ class _Node:
         )
         self._execution = self._statements.execution
         self._listeners: list[HttpServer | PostgresServer] = []
+        self._metrics = Metrics(cluster, self._statements, memory_bytes=machine.memory_bytes(limit=config.memory_limit))
+
+    def report_statements(self, stack: contextlib.ExitStack, clock: Clock) -> None:
+        """To the log and to the collector of traces, if that is asked for."""
+        config, jobs = self._config, self._execution.jobs
+        if config.log_slow_statement_threshold_s:
+            jobs.on_statement.append(partial(log_if_slow, config.log_slow_statement_threshold_s))
+        if config.tracing_endpoint:
+            try:
+                from cratepy.server.monitoring.traces import Traces
+            except ModuleNotFoundError as error:
+                raise StartError("[tracing.endpoint] needs the extra 'traces': pip install '.[traces]'") from error
+            traces = Traces(
+                config.tracing_endpoint,
+                sample_ratio=config.tracing_sample_ratio,
+                node_name=self._node_name,
+                clock=clock,
+            )
+            stack.callback(traces.close)
+            jobs.on_statement.append(traces.statement)
+            jobs.on_phase.append(traces.phase)
 
     async def run(self) -> None:
         """Everything, until a signal arrives."""
@@ -274,6 +299,7 @@ class _Node:
         http = HttpServer(
             services,
             node_name=self._node_name,
+            metrics=self._metrics.text,
             body_bytes_max=self._config.http_max_content_length,
             authenticator=authenticator,
             tls=self._tls_of("http", is_wanted=self._config.ssl_http_enabled),
@@ -292,6 +318,7 @@ class _Node:
             _log_address(psql_log, host, self._ports.psql)
         await nursery.start(self._execution.run)
         nursery.start_soon(self._statements.row_counts.run)
+        nursery.start_soon(self._metrics.watch_event_loop)
         nursery.start_soon(self._load_what_data_needs)
         nursery.start_soon(RetentionSchedule(self._cluster, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)

@@ -211,6 +211,7 @@ class Session:
         #: See :class:`StatementContext`.
         self.drawn: dict[str, int] = {}
         self.backend_pid = -1
+        self.traceparent = ""
         #: Ends the connection; PostgreSQL's listener sets it.
         self.terminate: Callable[[], None] = lambda: None
         #: Who holds prepared statements; called with a name, or None for all.
@@ -486,6 +487,7 @@ class Session:
             calls_user_functions=compiled.calls_user_functions,
             backend_pid=self.backend_pid,
             drawn=self.drawn,
+            traceparent=self.traceparent,
             catalog=facts_for(services.cluster.state, self.user) if compiled.reads_catalog else None,
         )
 

@@ -52,7 +52,7 @@ from cratepy.storage.replication import ShardReplication
 from cratepy.storage.scanning import LiveBlock, live_blocks
 from cratepy.storage.scrub import scrub
 from cratepy.storage.segment import Segment, verify_segment
-from cratepy.storage.shard_stats import shard_stats
+from cratepy.storage.shard_stats import shard_figures, shard_stats
 from cratepy.storage.statistics import joined_bounds
 from cratepy.storage.stored import SegmentDamaged
 from cratepy.storage.text.shard_text import ShardText
@@ -538,6 +538,9 @@ class Shard:
         Raises ShardFailed: damage, then the copy has failed; or the copy is closed. For a worker thread.
         """
         return scrub(self._core, pause=pause)
+
+    def figures(self) -> tuple[int, ...]:
+        return shard_figures(self._core)
 
     def stats(self) -> ShardStats:
         """Numbers of this moment; also for a failed or closed shard."""

@@ -5,6 +5,8 @@ In: a core, whatever its state. Out: :class:`~cratepy.storage.operations.ShardSt
 
 from __future__ import annotations
 
+from typing import Final
+
 from cratepy.storage.core import ShardCore
 from cratepy.storage.operations import SegmentStats, ShardStats
 
@@ -58,3 +60,24 @@ def shard_stats(core: ShardCore) -> ShardStats:
         failure=core.failure,
         last_error=core.last_error,
     )
+
+
+#: What :func:`shard_figures` gives.
+SHARD_FIGURES: Final = {
+    "rows": "Rows in all copies, as of their last refresh",
+    "segments": "Segments in all copies",
+    "segment_bytes": "Their size",
+    "translog_bytes": "Size of the translogs",
+    "write_buffer_bytes": "Memory of rows that wait for a refresh",
+    "merges_running": "Merges that run",
+    "merges_done": "Merges of the open copies since they were opened",
+}
+
+
+def shard_figures(core: ShardCore) -> tuple[int, ...]:
+    """The few numbers that are summed over a node at every scrape."""
+    segments, rows, size = core.state.segments, 0, 0
+    for live in segments:
+        rows += live.live_count
+        size += live.segment.size_bytes
+    return rows, len(segments), size, core.log.size_bytes, core.buffered_bytes, len(core.merging), core.tally.merges

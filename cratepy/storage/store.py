@@ -260,6 +260,10 @@ class ShardStore:
         self._committer.listeners.append(listener)
 
     @property
+    def cached_bytes(self) -> int:
+        return self._cache.cached_bytes
+
+    @property
     def buffered_bytes(self) -> int:
         """Estimated bytes of rows that are in no segment; callers hold writes back above :attr:`buffered_bytes_max`."""
         with self._lock:

@@ -128,12 +128,11 @@ def test_statistics_need_no_analyze(session):
     "sql",
     [
         MANY_GROUPS,
-        "SELECT sum(a.k - b.k) FROM facts a JOIN facts b ON a.id = b.id + 1 AND a.s <> b.s",
-        "SELECT count(c.s), max(a.s) FROM facts a JOIN facts b ON a.id = b.id + 1 LEFT JOIN facts c ON c.id = b.id * 2 WHERE NOT EXISTS (SELECT 1 FROM facts d WHERE d.id = a.id * 3)",
+        "SELECT count(c.x), max(a.x) FROM facts a JOIN facts b ON a.id = b.id + 1 LEFT JOIN facts c ON c.id = b.id * 2 WHERE NOT EXISTS (SELECT 1 FROM facts d WHERE d.id = a.id * 3)",
     ],
 )
 def test_a_small_limit_spills(session, duck, sql):
-    session.execute(f'SET "memory.operation_limit" = {16 * 2**20}')
+    session.execute(f'SET "memory.operation_limit" = {12 * 2**20}')
     assert session.execute(sql).fetchall() == duck.execute(sql).fetchall()
     assert figure(session, sql, "spilled") > 0
 

@@ -154,7 +154,9 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
     """One phase; True if it read its exchange inputs to their ends."""
     with contextlib.ExitStack() as stack:
         operation = stack.enter_context(
-            parts.jobs.operation(run.job_id, operation_name(phase.relation), stopped_by=lambda: run.error)
+            parts.jobs.operation(
+                run.job_id, operation_name(phase.relation), context=run.plan.context, stopped_by=lambda: run.error
+            )
         )
         if run.plan.context.is_profiled:
             title = f"Phase {phase.id} on {parts.name_of(parts.node_id)}"

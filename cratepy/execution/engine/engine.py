@@ -160,6 +160,11 @@ class Engine:
         self._lock = threading.Lock()
         self._idle: dict[_SessionKind, list[SessionContext]] = {}
 
+    @property
+    def waiting(self) -> int:
+        """Fragments whose turn has not come."""
+        return sum(turns.statistics().tasks_waiting for turns in (self._heavy_turns, self._spilling_turn))
+
     def close(self) -> None:
         with self._lock:
             if self._loop is not None:
@@ -433,7 +438,11 @@ class Engine:
                 "repartition_file_scans",
             ):
                 config = config.set(f"datafusion.optimizer.{option}", "false")
-        return SessionContext(config, self._environment(kind))
+        session = SessionContext(config, self._environment(kind))
+        if kind.way is _Way.MERGING:
+            # Else the sort of one side merges its runs with all of the pool, and leaves none to the other.
+            session.sql("SET datafusion.runtime.max_spill_merge_fan_in = 4")
+        return session
 
     def _put_back(self, session: SessionContext, kind: _SessionKind, *, tables: int, kernels: int) -> None:
         for number in range(tables):

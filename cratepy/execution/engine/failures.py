@@ -73,6 +73,7 @@ def translated(error: BaseException, *, noted: CrateError | None, job_id: str, m
             f"{limits.KERNEL_BATCH_BYTES_MAX} bytes of a few rows"
         )
     if is_exhausted(error):
+        _log.info("job %s: %s", job_id, text)
         return exhausted(job_id, memory_bytes)
     for pattern, kind, message in _PATTERNS:
         if pattern.search(text):

@@ -95,7 +95,7 @@ def _tables(view: SystemView) -> Iterator[Row]:
             "routing_hash_function": "Murmur3",
             "reference_generation": "SYSTEM GENERATED",
             "self_referencing_column_name": "_id",
-            "settings": table_settings(definition),
+            "settings": table_settings(definition.settings),
             "version": {"created": "6.4.3", "upgraded": None},
         }
     for definition_of_view in sorted(view.state.views.values(), key=lambda found: found.name):
@@ -127,7 +127,7 @@ def _table_partitions(view: SystemView) -> Iterator[Row]:
             "number_of_replicas": own.replicas,
             "routing_hash_function": "Murmur3",
             "closed": own.is_closed,
-            "settings": table_settings(own),
+            "settings": table_settings(own.settings),
             "version": {"created": "6.4.3", "upgraded": None},
         }
 
@@ -143,7 +143,7 @@ def _plain_table(name: RelationName, table_type: str) -> Row:
     }
 
 
-def table_settings(definition: TableDefinition) -> dict[str, Any]:
+def table_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     """The settings object of a table: CrateDB's defaults with what was given."""
     settings: dict[str, Any] = {
         "blocks": {
@@ -163,7 +163,7 @@ def table_settings(definition: TableDefinition) -> dict[str, Any]:
         "merge": {"scheduler": {"max_thread_count": 1, "max_merge_count": 6}},
         "routing": {"allocation": {"enable": "all", "total_shards_per_node": -1}},
     }
-    for name, value in definition.settings.items():
+    for name, value in given.items():
         *path, last = name.split(".")
         target = settings
         for part in path:

@@ -567,7 +567,7 @@ GOLDEN_TARGETS = [[54039], [35562], [401674]]
 
 
 def test_a_join_too_large_for_its_memory_is_done_by_sorting(tmp_path: Path) -> None:
-    small = Engine(memory_bytes=24 * 1024 * 1024, spill_path=tmp_path, partitions=2)
+    small = Engine(memory_bytes=64 * 1024 * 1024, spill_path=tmp_path, partitions=2)
     left = (OutputColumn(1, "a", BIGINT), OutputColumn(2, "b", TEXT))
     right = (OutputColumn(3, "a", BIGINT), OutputColumn(4, "b", TEXT))
 
@@ -580,16 +580,21 @@ def test_a_join_too_large_for_its_memory_is_done_by_sorting(tmp_path: Path) -> N
     condition = call("op_=", Column(1, "a", BIGINT), Column(3, "a", BIGINT))
     join = Join("inner", ExchangeInput(0, left), ExchangeInput(1, right), condition)
     counted = Aggregation(
-        join, (), (item(9, aggregate("max", Column(4, "b", TEXT), result=TEXT)), item(10, aggregate("count")))
+        join,
+        (),
+        (
+            item(9, aggregate("max", Column(4, "b", TEXT), result=TEXT)),
+            item(10, aggregate("count", Column(2, "b", TEXT))),
+        ),
     )
 
     async def main() -> Any:
-        async with small.open(counted, [table(left, 300_000), table(right, 300_000)], CONTEXT) as stream:
+        async with small.open(counted, [table(left, 700_000), table(right, 700_000)], CONTEXT) as stream:
             received = await stream.receive()
             assert received is not None
             return received[1].to_pylist()[0]["c10"]
 
-    assert trio.run(main) == 300_000
+    assert trio.run(main) == 700_000
     small.close()
 
 

@@ -1,0 +1,62 @@
+"""A session with a node over HTTP, for the command line."""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+from decimal import Decimal
+from typing import Any
+from urllib.parse import urlsplit
+
+
+class RequestFailed(Exception):
+    def __init__(self, message: str, status: int = 0) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class NodeClient:
+    """One connection; it is opened again after it was closed."""
+
+    def __init__(self, url: str, user: str | None, password: str, timeout_s: float | None = None) -> None:
+        self.url, self.user, self.password = url, user, password
+        try:
+            parts = urlsplit(url if "://" in url else f"http://{url}")
+            kind = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}[parts.scheme]
+            self._connection = kind(parts.hostname or "", parts.port or 4200, timeout=timeout_s)
+        except (KeyError, ValueError, http.client.InvalidURL) as error:
+            raise RequestFailed("--url wants an address like http://127.0.0.1:4200") from error
+
+    def close(self) -> None:
+        """That ends a running statement, too."""
+        self._connection.close()
+
+    def sql(self, text: str, *arguments: Any) -> Any:
+        return self.request("/_sql?types&refresh", json.dumps({"stmt": text, "args": arguments}))
+
+    def request(self, path: str, body: str | None = None) -> Any:
+        headers = {"content-type": "application/json"}
+        if self.user is not None:
+            headers["authorization"] = "Basic " + base64.b64encode(f"{self.user}:{self.password}".encode()).decode()
+        try:
+            self._connection.request("GET" if body is None else "POST", path, body, headers)
+            reply = self._connection.getresponse()
+            text = reply.read().decode(errors="replace")
+        except (OSError, http.client.HTTPException) as error:
+            self.close()
+            raise RequestFailed(f"no answer from {self._connection.host}:{self._connection.port}: {error}") from error
+        try:
+            answer = json.loads(text, parse_float=Decimal)
+        except ValueError as error:
+            raise RequestFailed(text.strip(), reply.status) from error
+        if reply.status != 200:
+            raise RequestFailed(answer.get("reason") or answer.get("error", {}).get("message", text), reply.status)
+        return answer
+
+    def started_copies(self) -> tuple[int, int, str]:
+        """How far recoveries and restores are."""
+        ((done, total),) = self.sql("SELECT count(*) FILTER (WHERE state = 'STARTED'), count(*) FROM sys.shards")[
+            "rows"
+        ]
+        return done, total, "copies"

@@ -1,0 +1,126 @@
+"""``cratepy shell``: statements from a terminal, from ``-c`` or from standard input."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import getpass
+import importlib.util
+import re
+import sys
+import threading
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.server.commands.client import NodeClient, RequestFailed
+from cratepy.server.commands.terminal import Progress, print_table, printable
+from cratepy.server.splitting import split_statements
+
+#: CrateDB's ids of the two timestamps and of dates.
+_TIMES: Final = (11, 15, 24)
+_SHORTCUTS: Final = {
+    "\\dt": "SELECT table_schema, table_name FROM information_schema.tables "
+    "WHERE table_schema NOT IN ('sys', 'information_schema', 'pg_catalog') ORDER BY 1, 2;"
+}
+_COPIED: Final = (
+    "SELECT sum(progress['bytes']), sum(progress['bytes_total']) FROM sys.jobs WHERE username = current_user"
+)
+_json: Final = msgspec.json.Encoder(decimal_format="number").encode
+
+
+def run_shell(client: NodeClient, script: str | None, *, is_json: bool) -> None:
+    """A script ends at its first error."""
+    try:
+        client.request("/")
+    except RequestFailed as error:
+        if error.status != 401 or client.user is None or not sys.stdin.isatty():
+            raise
+        client.password = getpass.getpass()
+        client.request("/")
+    if script is None and sys.stdin.isatty():
+        _converse(client, is_json)
+    else:
+        _run(client, sys.stdin.read() if script is None else script, is_json)
+
+
+def _converse(client: NodeClient, is_json: bool) -> None:
+    if importlib.util.find_spec("readline"):
+        importlib.import_module("readline")
+    print("A semicolon ends a statement, Ctrl-C cancels it. \\dt lists tables, \\q quits.")
+    while True:
+        try:
+            text = input("cratepy> ").strip()
+            if text in ("\\q", "exit", "quit"):
+                return
+            text = _SHORTCUTS.get(text, text)
+            while not _is_complete(text):
+                text += "\n" + input("     ... ")
+            _run(client, text, is_json)
+        except EOFError:
+            return
+        except KeyboardInterrupt:
+            print()
+        except RequestFailed as error:
+            print(printable(str(error)), file=sys.stderr)
+
+
+def _is_complete(text: str) -> bool:
+    """Whether a word behind it would be a statement of its own."""
+    return len(split_statements(f"{text}\nnext")) > len(split_statements(text))
+
+
+def _run(client: NodeClient, script: str, is_json: bool) -> None:
+    for _, statement in split_statements(script):
+        with _watched(client, statement):
+            answer = client.sql(statement)
+        for warning in answer.get("warnings", ()):
+            print(printable(str(warning)), file=sys.stderr)
+        if is_json:
+            print(_json(answer).decode())
+            continue
+        if answer["cols"]:
+            print_table(answer["cols"], [list(map(_shown, row, answer["col_types"])) for row in answer["rows"]])
+        count = answer["rowcount"]
+        print(f"{count:,} row{'s' * (count != 1)}" if count >= 0 else "done", f"in {answer['duration']:,.0f} ms")
+
+
+def _shown(value: Any, type_id: Any) -> str:
+    if value is None:
+        return "NULL"
+    if type_id in _TIMES:
+        with contextlib.suppress(OverflowError):  # Beyond the year 9999 the number is shown.
+            return str(datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=value))[
+                : 10 if type_id == 24 else 23
+            ]
+    return value if isinstance(value, str) else _json(value).decode()
+
+
+@contextlib.contextmanager
+def _watched(client: NodeClient, statement: str) -> Iterator[None]:
+    """Shows how far a COPY or RESTORE is, over a second connection."""
+    kind, is_over = re.search(r"^\s*(COPY|RESTORE)\b", statement.upper(), re.MULTILINE), threading.Event()
+
+    def watch() -> None:
+        other = NodeClient(client.url, client.user, client.password, limits.JOB_MESSAGE_TIMEOUT_S)
+        # Who may not read sys goes without a bar.
+        with contextlib.closing(other), contextlib.closing(Progress()) as progress, contextlib.suppress(RequestFailed):
+            while kind and not is_over.wait(limits.PROGRESS_INTERVAL_S):
+                done, total, unit = (
+                    (*other.sql(_COPIED)["rows"][0], "bytes") if kind[1] == "COPY" else other.started_copies()
+                )
+                progress.show(done, total, unit)
+
+    watcher = threading.Thread(target=watch, daemon=True)
+    watcher.start()
+    try:
+        yield
+    except KeyboardInterrupt:
+        client.close()
+        print("\nCancelled. The session begins anew, without what was SET.", file=sys.stderr)
+        raise
+    finally:
+        is_over.set()
+        watcher.join()

@@ -1,0 +1,1 @@
+"""What a node tells those who watch it: metrics, traces, slow statements."""

@@ -1,0 +1,116 @@
+"""``GET /metrics``: this node's figures in Prometheus' text format. No series names a table or a user, so their number is fixed."""
+
+from __future__ import annotations
+
+import itertools
+import shutil
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.execution.tally import DURATION_BOUNDS, Durations
+from cratepy.model.table_health import table_health
+from cratepy.server.statement_services import StatementServices, engine_memory_bytes
+from cratepy.storage.shard_stats import SHARD_FIGURES
+
+
+class Metrics:
+    def __init__(self, cluster: ClusterService, services: StatementServices, *, memory_bytes: int) -> None:
+        self._cluster, self._services, self._memory_bytes = cluster, services, memory_bytes
+        self._delays = Durations()
+        #: The version of a state, and how many primaries and replicas it misses.
+        self._missing = (-1, 0, 0)
+
+    async def watch_event_loop(self) -> None:
+        while True:
+            due = trio.current_time() + limits.LOOP_PROBE_INTERVAL_S
+            await trio.sleep_until(due)
+            self._delays.add(trio.current_time() - due)
+
+    def text(self) -> bytes:
+        """For a worker thread. The library is loaded by the first call."""
+        from prometheus_client import PROCESS_COLLECTOR, generate_latest
+
+        return generate_latest(self) + generate_latest(PROCESS_COLLECTOR)
+
+    def collect(self) -> Iterator[Any]:
+        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+
+        statements = HistogramMetricFamily("cratepy_statement_seconds", "Durations of statements", labels=["kind"])
+        failed = CounterMetricFamily("cratepy_statements_failed", "Statements that failed", labels=["kind"])
+        rows = CounterMetricFamily("cratepy_statement_rows", "Rows given or changed", labels=["kind"])
+        for kind, durations in self._services.execution.jobs.durations.copy().items():
+            statements.add_metric([kind], _buckets(durations), durations.total_s)
+            failed.add_metric([kind], durations.failed)
+            rows.add_metric([kind], durations.rows)
+        connections = GaugeMetricFamily("cratepy_connections", "Open sessions", labels=["protocol"])
+        for protocol in ("http", "psql"):
+            connections.add_metric(
+                [protocol], sum(one.protocol == protocol for one in self._services.for_sessions.sessions)
+            )
+        yield from (statements, failed, rows, connections)
+        yield HistogramMetricFamily(
+            "cratepy_event_loop_delay_seconds", "How late a timer ran", _buckets(self._delays), self._delays.total_s
+        )
+        for name, text, value in (*self._of_cluster(), *self._of_memory(), *self._of_shards()):
+            yield GaugeMetricFamily(f"cratepy_{name}", text, value)
+
+    def _of_cluster(self) -> Iterator[tuple[str, str, float]]:
+        cluster, state = self._cluster, self._cluster.state
+        if self._missing[0] != state.version:
+            tables = [
+                table_health(state, uuid)
+                for uuid, table in state.tables.items()
+                if table.routing and not table.definition.is_hidden
+            ]
+            self._missing = (
+                state.version,
+                sum(t.missing_primaries for t in tables),
+                sum(t.missing_replicas for t in tables),
+            )
+        yield "missing_primaries", "Shards of the cluster that cannot be read", self._missing[1]
+        yield "missing_replicas", "Replicas that tables ask for and do not have", self._missing[2]
+        yield "nodes", "Nodes of the cluster", len(state.nodes)
+        yield "has_master", "1 if this node knows a master", cluster.has_master
+        yield "is_master", "1 on the master", cluster.is_master
+        yield "term", "Grows with each election", state.coordination.term
+        yield "state_version", "Version of the applied cluster state", state.version
+        yield "pending_changes", "Changes of the cluster state that wait on the master", cluster.pending_changes
+
+    def _of_memory(self) -> Iterator[tuple[str, str, float]]:
+        engine = self._services.engine
+        yield "statements_running", "Statements of this node's clients", len(self._services.execution.jobs.jobs())
+        yield "fragments_waiting", "Parts of large queries that wait for memory", engine.waiting
+        yield "memory_limit_bytes", "What the node is sized by", self._memory_bytes
+        yield (
+            "engine_pool_limit_bytes",
+            "Size of each of the engine's two pools",
+            engine_memory_bytes(self._memory_bytes),
+        )
+        yield "arrow_pool_bytes", "Taken from Arrow's pool", pa.total_allocated_bytes()
+        yield "column_cache_bytes", "Decoded columns and their indexes", self._services.store.cached_bytes
+
+    def _of_shards(self) -> Iterator[tuple[str, str, float]]:
+        view = self._services.execution.local_view()
+        figures = [shard.figures() for shard in view.shards()]
+        yield "shards", "Open copies of shards", len(figures)
+        for (name, text), values in zip(
+            SHARD_FIGURES.items(), zip([0] * len(SHARD_FIGURES), *figures, strict=True), strict=True
+        ):
+            yield name, text, sum(values)
+        running = [one for one in list(view.recoveries().values()) if one.ended_s is None]
+        yield "recoveries", "Copies that are being filled with files", len(running)
+        yield (
+            "recovery_bytes_left",
+            "What they still need",
+            sum(one.bytes - one.bytes_reused - one.bytes_recovered for one in running),
+        )
+        yield "disk_free_bytes", "On the disk of the data", shutil.disk_usage(self._services.store.path.parent).free
+
+
+def _buckets(durations: Durations) -> list[tuple[str, float]]:
+    return list(zip((*map(str, DURATION_BOUNDS), "+Inf"), itertools.accumulate(durations.counts), strict=True))

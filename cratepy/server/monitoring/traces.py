@@ -1,0 +1,78 @@
+"""Spans of statements and of their phases, sent by OTLP over HTTP.
+
+Each node sends its own, when they have ended. Ids and the choice of samples are computed from the job's id, so nodes agree without a word.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+import xxhash
+from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.trace import ReadableSpan
+from opentelemetry.sdk.trace.export import BatchSpanProcessor
+from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.execution.tally import Ended
+from cratepy.model.plan import StatementContext
+
+#: W3C Trace Context; ids of zeros are invalid.
+_HEADER: Final = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})")
+#: As sqlcommenter writes it.
+_COMMENTED: Final = re.compile(f"traceparent='{_HEADER.pattern}'")
+
+
+class Traces:
+    """The library's queue is bounded, and drops spans while the collector is away."""
+
+    def __init__(self, endpoint: str, *, sample_ratio: float, node_name: str, clock: Clock) -> None:
+        self._sender = BatchSpanProcessor(OTLPSpanExporter(endpoint, timeout=limits.TRACES_TIMEOUT_S))
+        self._resource = Resource.create({"service.name": "cratepy", "service.instance.id": node_name})
+        self._ratio, self._clock = sample_ratio, clock
+
+    def close(self) -> None:
+        self._sender.shutdown()
+
+    def statement(self, ended: Ended) -> None:
+        if trace := self._trace(ended.context):
+            text = ended.context.text[: limits.REPORTED_STATEMENT_CHARS_MAX]
+            told = {"db.query.text": text, "user.name": ended.context.user}
+            self._send(ended, *trace, _span_id(ended.context.job_id), SpanKind.SERVER, told)
+
+    def phase(self, ended: Ended) -> None:
+        if trace := self._trace(ended.context):
+            self._send(
+                ended, trace[0], _span_id(ended.context.job_id), _span_id(self._clock.new_id()), SpanKind.INTERNAL, {}
+            )
+
+    def _trace(self, context: StatementContext) -> tuple[int, int | None] | None:
+        """The ids of the trace and of the client's span; None if it is not sampled."""
+        if given := _HEADER.fullmatch(context.traceparent) or _COMMENTED.search(context.text):
+            return (int(given[1], 16), int(given[2], 16)) if int(given[3], 16) & TraceFlags.SAMPLED else None
+        made = xxhash.xxh128_intdigest(context.job_id.encode())
+        return (made, None) if made < self._ratio * 2**128 else None
+
+    def _send(
+        self, ended: Ended, trace: int, parent: int | None, own: int, kind: SpanKind, told: dict[str, Any]
+    ) -> None:
+        sampled, end_ns = TraceFlags(TraceFlags.SAMPLED), ended.ended_ms * 10**6
+        span = ReadableSpan(
+            ended.name,
+            SpanContext(trace, own, False, sampled),
+            None if parent is None else SpanContext(trace, parent, True, sampled),
+            self._resource,
+            told | {"db.system.name": "cratepy", "cratepy.job": ended.context.job_id, "cratepy.rows": ended.rows},
+            kind=kind,
+            status=Status(StatusCode.ERROR if ended.has_failed else StatusCode.UNSET),
+            start_time=end_ns - round(ended.took_s * 1e9),
+            end_time=end_ns,
+        )
+        self._sender.on_end(span)
+
+
+def _span_id(name: str) -> int:
+    return xxhash.xxh64_intdigest(name.encode())
