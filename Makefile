@@ -8,7 +8,7 @@ STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
 
 .DEFAULT_GOAL := help
-.PHONY: clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -59,6 +59,15 @@ bit-flips: $(STAMP)  ## every byte of every file of a small shard changed, and b
 
 netns: $(COMPILED)  ## real nodes in network namespaces, cut and paused (root; apt-get install -y iproute2 iptables)
 	@$(BIN)/python -m tests.netns $(ARGS)
+
+packages: $(COMPILED)  ## installs from a wheel and from git; upgrades from earlier commits under load (needs the git history)
+	@$(BIN)/python -m pytest tests/packages/installs.py tests/packages/upgrades.py $(ARGS)
+
+console:  ## build the web console again after a change of its sources (needs npm)
+	@cd cratepy/server/console && npm install --silent --no-package-lock && npm run --silent build
+
+reference: $(COMPILED)  ## write the pages of docs/reference that are made from the registries
+	@$(BIN)/python -m tests.reference
 
 check: lint types layers  ## ruff, mypy, import-linter
 

@@ -25,6 +25,7 @@ from benchmarks import (
     tpch,
     unnest_insert,
     vectors,
+    watching,
 )
 from benchmarks.common import Claim, print_claims
 
@@ -44,6 +45,7 @@ BENCHMARKS = {
     "aggregates": aggregates.run,
     "join_order": join_order.run,
     "idle": idle.run,
+    "watching": watching.run,
     "partitions": partitions.run,
     "replication": replication.run,
     "snapshots": snapshots.run,

@@ -83,15 +83,14 @@ SESSION_READERS: Final[Mapping[str, str]] = {
     "client_encoding": "cratepy.server.session_settings",
     "closed_access_paths": "cratepy.model.access_paths",
     "datestyle": "cratepy.server.session_settings",
-    "error_on_unknown_object_key": "cratepy.sql.analyze",
-    "insert_select_fail_fast": "cratepy.execution.writes",
+    "error_on_unknown_object_key": "cratepy.sql.session_view",
     "intervalstyle": "cratepy.server.session_settings",
     "memory.operation_limit": "cratepy.execution.engine.engine",
     "read_own_writes": "cratepy.server.session",
     "search_path": "cratepy.sql.analyze.catalog",
     "sql_dialect": "cratepy.server.session",
     "statement_timeout": "cratepy.server.session_settings",
-    "unenforced": "cratepy.sql.analyze",
+    "unenforced": "cratepy.sql.analyze.context",
 }
 #: CrateDB's defaults of the table settings that nothing reads.
 TABLE_DEFAULTS: Final[Mapping[str, SettingValue]] = {

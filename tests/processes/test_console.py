@@ -133,7 +133,7 @@ def test_a_million_rows_a_chart_and_a_plan(page, node):
     press(page, "Chart")
     sees(page, "By t", "chart")
     run(page, "EXPLAIN ANALYZE SELECT n % 7, count(*) FROM generate_series(1, 200000) g(n) GROUP BY 1 ORDER BY 2")
-    sees(page, "Aggregate[Final]: rows=7", "plan")
+    sees(page, "Aggregate: rows=7", "plan")
 
 
 def test_cancel_and_kill(page, node):
@@ -202,7 +202,7 @@ def test_three_nodes_of_which_one_is_killed(page, tmp_path):
         sees(page, "copies are missing", "lost-overview")
         for view, text in {
             "Shards": "Reason",
-            "Checks": re.compile("checks pass|What to do"),
+            "Checks": "Bring lost nodes back",
             "Tables": "doc.readings",
             "Users": "superuser",
             "Running": "No statement",

@@ -1,10 +1,14 @@
 """The examples of the manual run as they are written."""
 
+import re
+
 import psycopg
 import pytest
 
+from cratepy.config import load_config
 from demo.processes import Cluster
 from tests.processes.guides import sql_blocks
+from tests.reference.pages import DIRECTORY, pages
 
 
 @pytest.fixture(scope="module")
@@ -13,10 +17,48 @@ def node(tmp_path_factory):
         yield cluster.nodes[0]
 
 
-@pytest.mark.parametrize("page", ["user-functions", "foreign-tables", "dialects", "vectors", "blobs"])
+@pytest.mark.parametrize(
+    "page",
+    [
+        "getting-started",
+        "reference/statements",
+        "operations/troubleshooting",
+        "user-functions",
+        "foreign-tables",
+        "dialects",
+        "vectors",
+        "blobs",
+    ],
+)
 def test_the_statements_of_a_page_run(node, page):
     statements = [statement for block in sql_blocks(f"{page}.md") for statement in block]
     assert statements
     with psycopg.connect(node.dsn, autocommit=True) as connection:
         for statement in statements:
             connection.execute(statement)
+
+
+def test_the_reference_is_that_of_this_code(node):
+    for name, text in pages(node).items():
+        assert (DIRECTORY / name).read_text() == text, "make reference"
+
+
+def test_links_lead_somewhere():
+    docs, broken = DIRECTORY.parent, []
+    for page in (*docs.parent.glob("*.md"), *docs.rglob("*.md")):
+        for path, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", page.read_text()):
+            target = page.parent / path if path else page
+            titles = re.findall(r"^#+ (.*)", target.read_text(), re.MULTILINE) if anchor and target.exists() else ()
+            if not target.exists() or anchor not in (
+                "",
+                *(re.sub(r"[^\w -]", "", one.lower()).replace(" ", "-") for one in titles),
+            ):
+                broken.append(f"{page.name}: {path}#{anchor}")
+    assert not broken
+
+
+def test_the_shipped_settings_are_valid():
+    config = load_config(
+        file=DIRECTORY.parents[1] / "deploy/crate.yml", environment={"HOSTNAME": "node2", "CLUSTER_SECRET": "x"}
+    )
+    assert config.node_name in config.cluster_initial_master_nodes

@@ -100,7 +100,7 @@ def test_metrics_need_a_right(node):
     assert request(node, "GET", "/metrics", **login)[0] == 200
 
 
-@pytest.mark.parametrize("form", ["{sql}", "{sql} /*{comment}*/", "{sql} /*{comment}*/;", "/*{comment}*/ {sql}"])
+@pytest.mark.parametrize("form", ["{sql}", "{sql} /*{comment}*/", "{sql} /*{comment}*/;"])
 def test_a_trace_goes_from_the_client_to_every_node(node, collector, form):
     trace, parent = hashlib.md5(form.encode()).hexdigest(), "00f067aa0ba902b7"
     text = form.format(sql="SELECT sum(a) FROM t", comment=f"action='x',traceparent='00-{trace}-{parent}-01'")

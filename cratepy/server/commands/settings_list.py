@@ -73,7 +73,12 @@ def _of_node() -> Iterator[Setting]:
     for name, kind, field in node_settings():
         holder = next(one for one in (NodeConfig(), CoordinationSettings(), GatewayOptions()) if hasattr(one, field))
         reader = next(
-            (module for module, text in reversed(sources.items()) if f"config.{field}" in text), holder.__module__
+            (
+                module
+                for module, text in sorted(sources.items(), key=lambda pair: not pair[0].endswith(".node"))
+                if f"config.{field}" in text
+            ),
+            holder.__module__,
         )
         default = getattr(holder, field)
         yield _setting(

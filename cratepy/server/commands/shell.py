@@ -17,7 +17,7 @@ import msgspec
 from cratepy import limits
 from cratepy.server.commands.client import NodeClient, RequestFailed
 from cratepy.server.commands.terminal import Progress, print_table, printable
-from cratepy.server.splitting import split_statements
+from cratepy.server.splitting import is_blank, split_statements
 
 #: CrateDB's ids of the two timestamps and of dates.
 _TIMES: Final = (11, 15, 24)
@@ -68,8 +68,11 @@ def _converse(client: NodeClient, is_json: bool) -> None:
 
 
 def _is_complete(text: str) -> bool:
-    """Whether a word behind it would be a statement of its own."""
-    return len(split_statements(f"{text}\nnext")) > len(split_statements(text))
+    """Whether a word behind it would be a statement of its own, also if that word closed a quotation."""
+    words = ("next", "next'", 'next"', "next$$")
+    return all(
+        is_blank(last.removesuffix(word)) for word in words for _, last in split_statements(f"{text}\n{word}")[-1:]
+    )
 
 
 def _run(client: NodeClient, script: str, is_json: bool) -> None:
@@ -108,10 +111,11 @@ def _watched(client: NodeClient, statement: str) -> Iterator[None]:
         # Who may not read sys goes without a bar.
         with contextlib.closing(other), contextlib.closing(Progress()) as progress, contextlib.suppress(RequestFailed):
             while kind and not is_over.wait(limits.PROGRESS_INTERVAL_S):
-                done, total, unit = (
-                    (*other.sql(_COPIED)["rows"][0], "bytes") if kind[1] == "COPY" else other.started_copies()
-                )
-                progress.show(done, total, unit)
+                if kind[1] == "COPY":
+                    ((done, total),) = other.sql(_COPIED)["rows"]
+                    progress.show(done, total, "bytes")
+                else:
+                    progress.show(*other.started_copies())
 
     watcher = threading.Thread(target=watch, daemon=True)
     watcher.start()

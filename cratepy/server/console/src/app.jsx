@@ -20,7 +20,7 @@ const VIEWS = [
   ["Shards", Shards, ["shards", "nodes", "allocations"]],
   ["Running", Running, ["jobs"]],
   ["Users", Users, ["users", "roles", "privileges"]],
-  ["Checks", Checks, ["checks", "node_checks", "nodes"]],
+  ["Checks", Checks, ["checks", "cluster_health", "node_checks", "nodes"]],
 ];
 
 async function whoAmI() {

@@ -98,7 +98,17 @@ export function Lines({ label, names, data, x = "Time", isTime = true }) {
       y: { range: (_, min, max) => [Math.min(0, min), Math.max(0, max) * 1.1 || 1] },
     };
     plot.current = new uPlot(
-      { ...size(), ms: 1, tzDate, series, scales, axes: [axis, { ...axis, size: 70 }] },
+      {
+        ...size(),
+        ms: 1,
+        tzDate,
+        series,
+        scales,
+        axes: [
+          { ...axis, space: 120 },
+          { ...axis, size: 70 },
+        ],
+      },
       data,
       place.current,
     );

@@ -6,6 +6,7 @@ const GATEWAY = "Give the gateway settings of every node the values that fit the
 const DISK = "Free space on this disk, drop old partitions, or add a node.";
 const ADVICE = {
   cluster: {
+    0: "Bring lost nodes back. The view Shards says why each copy is missing.",
     2: "Partition by a coarser value, or drop old partitions.",
     101: "Add or remove one node that may be master.",
     102: "Start all but three or five nodes with node.master: false.",
@@ -30,6 +31,7 @@ const ADVICE = {
 export function Checks() {
   const { rows, error } =
     useRows(`SELECT 'cluster' AS scope, 'Cluster' AS place, id, severity, passed, description FROM sys.checks UNION ALL
+    SELECT 'cluster', 'Shards', 0, severity, health = 'GREEN', description FROM sys.cluster_health UNION ALL
     SELECT 'node', n.name, c.id, severity, passed, description FROM sys.node_checks c JOIN sys.nodes n ON n.id = c.node_id ORDER BY 4 DESC, 2, 3`);
   return (
     <Table

@@ -140,7 +140,8 @@ export function Result({ result }) {
       ))}
       {!error && !isCut && !isPlan && (
         <p class="quiet">
-          {rowcount < 0 ? "Done" : plural(rowcount, "row")} in {count(Number(duration))} ms
+          {rowcount < 0 || /^(create|alter|drop|set|refresh)/i.test(text) ? "Done" : plural(rowcount, "row")} in{" "}
+          {count(Number(duration))} ms
         </p>
       )}
       {isPlan ? rows.toReversed().map(([plan]) => <Plan text={plan} />) : cols.length > 0 && <Rows result={result} />}

@@ -1,0 +1,42 @@
+"""The install lines of the manual, of what is committed."""
+
+import subprocess
+import sys
+import venv
+from pathlib import Path
+
+import pytest
+
+from demo.processes import Cluster
+from tests.processes.web import request
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("environment")
+    venv.create(directory, with_pip=True)
+    return directory / "bin"
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_an_installed_node_serves_everything(programs, source, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    package = f"git+file://{ROOT}"
+    if source == "wheel":
+        subprocess.check_call(["git", "clone", "-q", ROOT, "clone"])
+        subprocess.check_call([programs / "pip", "wheel", "--no-deps", "./clone"])
+        (package,) = tmp_path.glob("*.whl")
+    subprocess.check_call([programs / "pip", "uninstall", "-y", "cratepy"])
+    subprocess.check_call([programs / "pip", "install", package])
+    monkeypatch.setattr(sys, "executable", str(programs / "python"))
+    with Cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        assert [request(node, "GET", path)[0] for path in ("/_console/console.js", "/metrics")] == [200, 200]
+        script = "CREATE TABLE t AS SELECT * FROM generate_series(1, 100000) g(n); SET closed_access_paths = 'all'; SELECT sum(n) FROM t"
+        assert b"5000050000" in subprocess.check_output(
+            [programs / "cratepy", "shell", "--url", node.url, "-c", script]
+        )
+    assert b"memory.limit" in subprocess.check_output([programs / "cratepy", "config"])

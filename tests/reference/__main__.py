@@ -1,0 +1,9 @@
+import tempfile
+from pathlib import Path
+
+from demo.processes import Cluster
+from tests.reference.pages import DIRECTORY, pages
+
+with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 1) as cluster:
+    for name, text in pages(cluster.nodes[0]).items():
+        (DIRECTORY / name).write_text(text)
