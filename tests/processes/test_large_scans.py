@@ -52,6 +52,8 @@ QUERIES = [
     f"SELECT count(*), count(f.id) FROM {FEW} e JOIN (kinds d LEFT JOIN facts f ON d.k = f.k) ON e.k = d.k",
     "SELECT count(*) FROM facts f, kinds d WHERE (f.k = d.k AND x < 900 AND name = 'kind 1') OR (f.k = d.k AND name = 'kind 2')",
     "SELECT count(*), max(x) FROM facts WHERE now() < '2000-01-01'::timestamptz",
+    "SELECT id FROM facts WHERE k NOT IN (k) GROUP BY id",
+    "SELECT id FROM facts WHERE k <> k",
     "SELECT split_part(name, ' ', 2), count(*) FROM facts JOIN kinds USING (k) GROUP BY 1",
 ]
 MANY_GROUPS = "SELECT count(*), max(n) FROM (SELECT id, s, count(*) AS n FROM facts GROUP BY 1, 2) g"

@@ -18,6 +18,7 @@ from cratepy.execution.batches import compact
 from cratepy.execution.engine.expressions import opaque
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import Notes
+from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_schema
 from cratepy.records import dataclass
 
@@ -52,7 +53,7 @@ class _Reader:
     def scanner(self, *_: Any, columns: Sequence[str] | None = None, filter: Any = None, **_options: Any) -> _Reader:
         """A filter that gets here names no column."""
         schema = self.projected_schema
-        has_rows = filter is None or pa.table({"any": [0]}).filter(filter).num_rows
+        has_rows = filter is None or pa.table({"any": [0]}).filter(pc.scalar(True) & filter).num_rows
         wanted = schema if columns is None else pa.schema(map(schema.field, columns))
         return _Reader(self.batches if has_rows else list, wanted)
 
