@@ -751,6 +751,9 @@ HEAVY_FRAGMENT_BYTES: Final = 256 * MIB
 #: The least ``memory.limit``, and the least that ``memory.operation_limit`` counts as.
 NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
 OPERATION_MEMORY_BYTES_MIN: Final = 1 * MIB
+#: How often a node looks whether its memory has changed by so much; then it gives back what is free.
+TRIM_INTERVAL_S: Final = 2.0
+TRIM_CHANGE_BYTES: Final = 96 * MIB
 #: With no more memory than this, what is freed goes back to the system at once, which makes large groups and joins slower.
 TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
 #: Statements of which a node keeps figures for EXPLAIN ANALYZE.

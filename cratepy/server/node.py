@@ -46,6 +46,7 @@ from cratepy.server.authentication import Authenticator
 from cratepy.server.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
 from cratepy.server.client_tls import ClientCertificates, ClientTls
 from cratepy.server.first_user import first_user, make_first_user
+from cratepy.server.free_memory import give_back_memory
 from cratepy.server.host_based import Rule, read_rules, warning
 from cratepy.server.http import HttpServer
 from cratepy.server.monitoring.metrics import Metrics
@@ -319,6 +320,7 @@ class _Node:
         await nursery.start(self._execution.run)
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._metrics.watch_event_loop)
+        nursery.start_soon(give_back_memory)
         nursery.start_soon(self._load_what_data_needs)
         nursery.start_soon(RetentionSchedule(self._cluster, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)

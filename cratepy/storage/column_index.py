@@ -61,16 +61,16 @@ class IndexSearch:
             spans = [(piece.minimum if low is None else low, piece.maximum if high is None else high)]
         read = stored.reader(source, block.layout.type_of(source))
         key = (block.live.segment.key, source, block.index, "order")
-        order = block.cache.find(key)
+        order = block.cache.indexes.find(key)
         if order is None:
             if not self._is_forced:
                 if not self._builds or _seems_common(spans, read, stored.row_count):
                     self._ranges.remove(wanted)
                     return None
-                if block.cache.get((*key, "asked by"), lambda: (self._name, _NOTE_BYTES)) is self._name:
+                if block.cache.indexes.get((*key, "asked by"), lambda: (self._name, _NOTE_BYTES)) is self._name:
                     return None
                 self._builds -= 1
-            order = block.cache.get(key, lambda: _order(stored.column(source)))
+            order = block.cache.indexes.get(key, lambda: _order(stored.column(source)))
         runs = [run for low, high in spans if len(run := _run(order, read, low, high))]
         if sum(map(len, runs)) * _SELECTIVE > stored.row_count and not self._is_forced:
             return None

@@ -7,6 +7,7 @@ the text. Source: Arrow columnar format, "Variable-size Binary View Layout".
 
 from __future__ import annotations
 
+import functools
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
@@ -32,6 +33,11 @@ class ColumnCache:
         self._entries: OrderedDict[Any, tuple[Any, int]] = OrderedDict()
         self._lock = threading.Lock()
         self.cached_bytes = 0
+
+    @functools.cached_property
+    def indexes(self) -> ColumnCache:
+        """Room of their own, a third as much, for indexes of columns: a large scan would push them out."""
+        return ColumnCache(self._bytes_max // 3)
 
     def get(self, key: Any, make: Callable[[], tuple[Any, int]]) -> Any:
         """The value kept under ``key``; else ``make`` gives it and its bytes. Two threads may both make it."""

@@ -218,7 +218,8 @@ class ShardCore:
         return self.turn if rows <= limits.SMALL_SEGMENT_ROWS else nullcontext()
 
     def forget_columns(self, keys: set[object]) -> None:
-        self.cache.drop(lambda key: key[0] in keys)
+        for cache in (self.cache, self.cache.indexes):
+            cache.drop(lambda key: key[0] in keys)
 
     # --- failure -----------------------------------------------------------------------------------------------------
 

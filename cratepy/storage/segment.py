@@ -76,6 +76,7 @@ class Segment:
         "_columns",
         "_filter",
         "_filter_shift",
+        "_measured",
         "_numbers",
         "_row_of_hash",
         "_sizes",
@@ -107,6 +108,7 @@ class Segment:
     ) -> None:
         self.entry = entry
         self.number = entry.number
+        self._measured: tuple[SegmentEntry | None, int] = None, 0
         self.rows = entry.rows
         #: What it was written with.
         self.codec = meta.codec
@@ -154,7 +156,9 @@ class Segment:
 
     @property
     def size_bytes(self) -> int:
-        return sum(file.size for file in self.entry.files)
+        if self._measured[0] is not self.entry:
+            self._measured = self.entry, sum(file.size for file in self.entry.files)
+        return self._measured[1]
 
     @property
     def schema(self) -> pa.Schema:

@@ -261,7 +261,7 @@ class ShardStore:
 
     @property
     def cached_bytes(self) -> int:
-        return self._cache.cached_bytes
+        return self._cache.cached_bytes + self._cache.indexes.cached_bytes
 
     @property
     def buffered_bytes(self) -> int:

@@ -31,7 +31,6 @@ from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.protocols.values import YEAR_1_MS, YEAR_10000_MS
 
-_EMPTY: Final = pa.scalar(b"", pa.binary())
 #: Binary kinds of fixed width → numpy's big-endian type.
 _FIXED: Final = {
     "byte": ">i2",
@@ -87,7 +86,9 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
 
 def joined_bytes(parts: Sequence[Any]) -> memoryview:
     """The values of the first row one behind the other, then those of the second, and so on; NULLs are left out."""
-    joined = pc.binary_join_element_wise(*parts, _EMPTY, null_handling="replace", null_replacement=b"")
+    joined = pc.binary_join_element_wise(
+        *parts, pa.scalar(b"", pa.binary()), null_handling="replace", null_replacement=b""
+    )
     count = len(joined)
     _validity, offset_buffer, values = joined.buffers()
     offsets: Any = np.frombuffer(offset_buffer, dtype=np.int32)

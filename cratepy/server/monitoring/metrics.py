@@ -7,10 +7,11 @@ import shutil
 from collections.abc import Iterator
 from typing import Any
 
+import psutil
 import pyarrow as pa
 import trio
 
-from cratepy import limits
+from cratepy import limits, machine
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.tally import DURATION_BOUNDS, Durations
 from cratepy.model.table_health import table_health
@@ -33,9 +34,9 @@ class Metrics:
 
     def text(self) -> bytes:
         """For a worker thread. The library is loaded by the first call."""
-        from prometheus_client import PROCESS_COLLECTOR, generate_latest
+        from prometheus_client import generate_latest
 
-        return generate_latest(self) + generate_latest(PROCESS_COLLECTOR)
+        return generate_latest(self)
 
     def collect(self) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -53,6 +54,11 @@ class Metrics:
                 [protocol], sum(one.protocol == protocol for one in self._services.for_sessions.sessions)
             )
         yield from (statements, failed, rows, connections)
+        # The library's own collector lists all open files, which are thousands.
+        yield GaugeMetricFamily(
+            "process_resident_memory_bytes", "With mapped files", psutil.Process().memory_info().rss
+        )
+        yield CounterMetricFamily("process_cpu_seconds", "Processor time", machine.processor_seconds()[1])
         yield HistogramMetricFamily(
             "cratepy_event_loop_delay_seconds", "How late a timer ran", _buckets(self._delays), self._delays.total_s
         )
