@@ -145,6 +145,14 @@ def test_what_cannot_spill_names_limit_and_setting(session):
         session.execute("SELECT array_length(array_agg(s), 1) FROM facts")
 
 
+def test_a_window_holds_no_more_rows_than_fit(session):
+    session.execute('SET "memory.operation_limit" = 2000000')
+    sql = "SELECT max(n) FROM (SELECT count(id) OVER () AS n FROM facts WHERE id % {} = 1) w"
+    assert session.execute(sql.format(97_000)).fetchall() == [(5,)]
+    with pytest.raises(psycopg.Error, match="2000000 bytes"):
+        session.execute(sql.format(2))
+
+
 def test_ten_large_statements_at_once_finish(node):
     with ThreadPoolExecutor(10) as threads:
         answers = [answer["rows"] for answer in threads.map(node.sql, [MANY_GROUPS] * 10)]

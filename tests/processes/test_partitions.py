@@ -26,6 +26,7 @@ class Writer(threading.Thread):
         super().__init__()
         self._number, self._nodes, self._half_way = number, nodes, half_way
         self.acknowledged: set[int] = set()
+        self._first = number
         #: Rows of which nobody said whether they were written.
         self.unknown: set[int] = set()
 
@@ -38,7 +39,7 @@ class Writer(threading.Thread):
 
     def _insert(self, part: int, row_id: int) -> None:
         for attempt in range(200):
-            node = self._nodes[(self._number + attempt) % len(self._nodes)]
+            node = self._nodes[(self._first + attempt) % len(self._nodes)]
             try:
                 node.sql("INSERT INTO log (id, ts) VALUES (?, ?)", [row_id, part * 3_600_000 + row_id], timeout_s=30)
             except SqlError as error:
@@ -48,6 +49,7 @@ class Writer(threading.Thread):
             except (OSError, ValueError) as error:
                 if isinstance(getattr(error, "reason", None), ConnectionRefusedError):
                     continue  # nobody has heard of it
+                self._first += attempt + 1  # A dying process may still accept a connection.
                 self.unknown.add(row_id)
                 return
             else:

@@ -29,6 +29,7 @@ from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.substitution import substituted
 from cratepy.execution.engine.trees import constant_columns, nodes, with_key_columns
+from cratepy.execution.engine.window_memory import input_check
 from cratepy.functions.evaluate import NO_COLUMNS, is_volatile, value_of
 from cratepy.model.expressions import Aggregate, Column, Expression, SortKey, Window, operands
 from cratepy.model.relations import (
@@ -295,6 +296,10 @@ class Renderer:
         relation = with_key_columns(relation)
         child = self._select(relation.child)
         source = self._nested(replace(child, order=child.order if child.limit else ()))
+        if check := input_check(relation, self._guard.rows_max(relation.child), self._text):
+            # Below the limit it would count rows that filters and joins drop.
+            limited = f"(SELECT * FROM {source} LIMIT {_ALL_ROWS}) AS {self._alias()}"
+            source = f"(SELECT * FROM {limited} WHERE {check}) AS {self._alias()}"
         computed: dict[bytes, int] = {}
         sources: dict[int, int] = {}
         for item in relation.items:

@@ -80,7 +80,7 @@ class JoinGuard:
                 self.batch_rows = min(self.batch_rows, wanted)
 
     def _wanted_batch_rows(self, join: Join) -> int:
-        smaller = min(self._rows_max(join.left), self._rows_max(join.right))
+        smaller = min(self.rows_max(join.left), self.rows_max(join.right))
         return 0 if math.isinf(smaller) else int(_PAIRS_MAX // max(smaller, 1))
 
     def checks(self, join: Join) -> Checks:
@@ -90,11 +90,13 @@ class JoinGuard:
         pairs = self._check(_no_key(left, join), _no_key(right, join)) if left and right else None
         if not _is_loop(join) or self._wanted_batch_rows(join) < _BATCH_ROWS_MIN:
             return Checks(pairs=pairs)
+        # Over the pairs of another such join the engine evaluates the condition for so few rows at once that a batch takes long.
+        is_stacked = len(_loops(join)) > 1 and self._wanted_batch_rows(join) < _BATCH_ROWS
         return Checks(
             left=self._check(*_cover(join.left)) if left else None,
             right=self._check(*_cover(join.right)) if right else None,
             # Beside a costly condition a check of the pairs costs little, and without it they would take long.
-            pairs=pairs if join.condition is not None and _is_costly(join.condition) else None,
+            pairs=pairs if join.condition is not None and (is_stacked or _is_costly(join.condition)) else None,
         )
 
     def number_check(self) -> str:
@@ -107,23 +109,23 @@ class JoinGuard:
         name = self._text.kernel(("check", *map(str, types)), lambda: _always_true, types, pa.bool_(), is_volatile=True)
         return f"{name}({', '.join(f'c{column.id}' for column in columns)})"
 
-    def _rows_max(self, relation: Relation) -> float:
+    def rows_max(self, relation: Relation) -> float:
         """No more rows than this come from the tree; infinite if nothing is known."""
         match relation:
             case ExchangeInput():
                 return self._input_rows[relation.phase]
             case Filter() | Project() | Sort() | WindowCalculation():
-                return self._rows_max(relation.child)
+                return self.rows_max(relation.child)
             case Aggregation():
-                return max(1, self._rows_max(relation.child)) if relation.keys else 1
+                return max(1, self.rows_max(relation.child)) if relation.keys else 1
             case Limit():
                 return self._limited(relation)
             case Join():
                 if relation.kind in ("semi", "anti"):
-                    return self._rows_max(relation.left)
-                return max(1, self._rows_max(relation.left)) * max(1, self._rows_max(relation.right))
+                    return self.rows_max(relation.left)
+                return max(1, self.rows_max(relation.left)) * max(1, self.rows_max(relation.right))
             case SetOperation():
-                return sum(self._rows_max(child) for child in relation.children)
+                return sum(self.rows_max(child) for child in relation.children)
             case ProjectSet() | RecursiveQuery() | RecursiveReference() | Apply():
                 return math.inf
             case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
@@ -132,7 +134,7 @@ class JoinGuard:
                 assert_never(relation)
 
     def _limited(self, relation: Limit) -> float:
-        rows = self._rows_max(relation.child)
+        rows = self.rows_max(relation.child)
         if isinstance(relation.count, Literal) and isinstance(relation.count.value, int):
             return min(rows, relation.count.value)
         return rows
