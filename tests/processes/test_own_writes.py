@@ -11,6 +11,7 @@ import psycopg
 import pytest
 
 from demo.processes import Cluster, Node
+from tests.processes.test_copies import wait_until_green
 
 _OPTIONS = "CLUSTERED INTO 2 SHARDS WITH (refresh_interval = 0)"  # nothing is refreshed by itself
 
@@ -19,8 +20,11 @@ _OPTIONS = "CLUSTERED INTO 2 SHARDS WITH (refresh_interval = 0)"  # nothing is r
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("own")) as cluster:
         first = cluster.nodes[0]
+        # A copy that is made or moved shows its rows without a refresh.
+        first.sql("SET GLOBAL \"cluster.routing.rebalance.enable\" = 'none'")
         first.sql(f"CREATE TABLE t (id INT PRIMARY KEY, g INT) {_OPTIONS}")
         first.sql(f"CREATE TABLE parted (id INT, g INT, p INT, PRIMARY KEY (id, p)) PARTITIONED BY (p) {_OPTIONS}")
+        wait_until_green(first)
         yield cluster
 
 

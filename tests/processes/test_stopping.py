@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import signal
 import threading
 from pathlib import Path
@@ -37,9 +38,10 @@ def test_statements_are_finished_and_idle_clients_told(tmp_path: Path) -> None:
             pass
         assert node.process is not None
         node.process.send_signal(signal.SIGTERM)
+        # libpq takes an error for a notice if it comes together with the end of an answer.
+        assert select.select([idle], [], [], 30)[0]
         with pytest.raises(psycopg.errors.AdminShutdown):
-            while True:
-                idle.execute("SELECT 1")
+            idle.execute("SELECT 1")
         with pytest.raises(OSError):
             node.sql("SELECT 1")
         client.join()
