@@ -741,7 +741,7 @@ EARLY_ROWS_MAX: Final = 1_000_000
 TOP_ROWS_MAX: Final = 10_000
 #: Keys of a join are a table of bytes if the greatest is no further from the least, else a sorted list.
 JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
-#: Indexes of blocks that one scan builds: 2 ms each for numbers, 20 ms for texts.
+#: Indexes of blocks that one scan builds: each takes milliseconds.
 INDEX_BUILDS_MAX: Final = 16
 #: Values of an IN that are looked up in such indexes.
 INDEX_VALUES_MAX: Final = 16
@@ -761,7 +761,7 @@ PROFILES_MAX: Final = 64
 #: Row groups of Parquet files with more bytes in the wanted columns, or files with more groups, are read in batches by one thread.
 WHOLE_ROW_GROUP_BYTES_MAX: Final = 32 * MIB
 WHOLE_ROW_GROUPS_MAX: Final = 4_096
-#: Larger batches travel uncompressed: their receiver unpacks them on the event loop, at some GB a second.
+#: Larger batches travel uncompressed: their receiver unpacks them on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
 
 # --- monitoring ------------------------------------------------------------------------------------------------------

@@ -20,7 +20,7 @@ from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.clock import SystemClock
 from cratepy.config import load_config
 from cratepy.errors import CrateError
-from cratepy.server.logs import configure_logging
+from cratepy.server.logs import configure_logging, printable
 from cratepy.server.names import random_node_name
 from cratepy.server.node_tools import add_parser, run_tool
 
@@ -99,7 +99,6 @@ def _list_settings(word: str) -> int:
 def _as_client(parsed: argparse.Namespace) -> int:
     from cratepy.server.commands.client import NodeClient, RequestFailed
     from cratepy.server.commands.shell import run_shell
-    from cratepy.server.commands.terminal import printable
     from cratepy.server.commands.waiting import wait_until_ready
 
     login = parsed.url, parsed.user, os.environ.get("CRATEPY_PASSWORD", "")

@@ -27,6 +27,11 @@ PRINTED_NAMES: Final = {
 _LEVELS: Final = {"WARNING": "WARN", "CRITICAL": "FATAL"}
 
 
+def printable(text: str) -> str:
+    """Names and texts of clients must neither look like lines of their own nor steer a terminal."""
+    return text if text.isprintable() else "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+
+
 class NodeLogFormatter(logging.Formatter):
     """One line per record; a traceback follows on lines of its own."""
 
@@ -38,9 +43,7 @@ class NodeLogFormatter(logging.Formatter):
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         level = _LEVELS.get(record.levelname, record.levelname)
         name = PRINTED_NAMES.get(record.name, record.name)
-        message = record.getMessage()
-        if not message.isprintable():  # names and texts of clients are in it, and must not look like lines of their own
-            message = "".join(part if part.isprintable() else ascii(part)[1:-1] for part in message)
+        message = printable(record.getMessage())
         line = f"[{stamp},{int(record.msecs):03d}][{level:<5}][{name:<25}] [{self._node_name}] {message}"
         if record.exc_info:
             line += "\n" + self.formatException(record.exc_info)

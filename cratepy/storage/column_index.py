@@ -50,7 +50,7 @@ class IndexSearch:
         return None
 
     def _stored_places(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
-        stored, source = block.live.segment.blocks[block.index], wanted.source
+        stored, source = block.stored, wanted.source
         piece = stored.described(source)
         # Without bounds there is no order: NaN is among the values.
         if piece is None or piece.minimum is None or piece.maximum is None or source not in block.layout.indexed:

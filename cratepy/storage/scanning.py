@@ -24,7 +24,7 @@ from cratepy.storage.columns import ColumnCache, live_rows, taken
 from cratepy.storage.core import ShardCore
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.stored import SegmentDamaged
+from cratepy.storage.stored import SegmentDamaged, StoredBlock
 from cratepy.storage.stored_subcolumns import subcolumn_in_flight
 
 #: Rows whose documents are in memory as Python objects at a time.
@@ -50,6 +50,10 @@ class LiveBlock:
     cache: ColumnCache
     #: Fails the copy, and gives what is to be raised.
     damaged: Callable[[SegmentDamaged], Exception]
+
+    @property
+    def stored(self) -> StoredBlock:
+        return self.live.segment.blocks[self.index]
 
     def column(self, source: str, places: np.ndarray | None = None) -> pa.Array:
         """All values in flight, or those at these places."""
@@ -77,7 +81,7 @@ class LiveBlock:
 
     def cells(self, source: str, places: np.ndarray) -> list[Any] | None:
         """SQL values, if they are few and stored as they are."""
-        stored = self.live.segment.blocks[self.index]
+        stored = self.stored
         if len(places) > _CELLS_MAX or not stored.has(source):
             return None
         try:

@@ -78,9 +78,8 @@ class FakeShard:
 
 
 class FakeBlock:
-    index = 0
     layout = SimpleNamespace(type_of=lambda source: BIGINT)
-    live = SimpleNamespace(segment=SimpleNamespace(blocks=[SimpleNamespace(described=lambda source: None)]))
+    stored = SimpleNamespace(described=lambda source: None)
 
     def __init__(self, values):
         self.values, self.row_count = values, len(values)

@@ -45,7 +45,7 @@ class BlockRows:
 
     def memory_bytes(self) -> int:
         """Texts stay in the mapped file unless they are compressed; what is not stored is made of the whole row."""
-        stored, total = self.block.live.segment.blocks[self.block.index], 0
+        stored, total = self.block.stored, 0
         for column, field in zip(self.columns, self.schema, strict=True):
             width = field.type.bit_width // 8 if pa.types.is_primitive(field.type) else _VIEW_BYTES
             piece = stored.described(column.source)
@@ -73,7 +73,7 @@ class BlockRows:
         return BlockRows(self.block, self.columns, self.schema, self.number, places)
 
     def statistics(self, source: str) -> Piece | None:
-        return self.block.live.segment.blocks[self.block.index].described(source)
+        return self.block.stored.described(source)
 
     def may_match(self, wanted: ColumnRange) -> bool:
         return self.block.live.segment.may_match(self.block.index, (wanted,))

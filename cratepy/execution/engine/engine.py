@@ -499,11 +499,6 @@ def _slices(batch: pa.RecordBatch, size: int) -> list[pa.RecordBatch]:
     return [batch.slice(start, size) for start in range(0, batch.num_rows, size)]
 
 
-async def _typed_batches(stream: Any, schema: pa.Schema) -> Any:
-    async for batch in stream:
-        yield _typed(batch.to_pyarrow(), schema)
-
-
 class _typed_stream:  # noqa: N801
     """The engine's stream with batches of exactly the schema promised."""
 

@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, Protocol, assert_never
+from typing import Any, Final, Protocol
 
-import msgspec
 import pyarrow as pa
 
 from cratepy.errors import CircuitBreaking
@@ -22,28 +21,19 @@ from cratepy.model.arrow import arrow_schema
 from cratepy.model.expressions import Call, OuterColumn
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
-    Aggregation,
-    Apply,
     ExchangeInput,
     Filter,
-    Join,
     KeyRead,
-    Limit,
     OutputColumn,
-    Project,
-    ProjectSet,
-    RecursiveQuery,
-    RecursiveReference,
     Relation,
     RowCount,
     Scan,
-    SetOperation,
-    Sort,
     SystemScan,
     TableFunction,
     Values,
-    WindowCalculation,
+    children,
     output_columns,
+    with_children,
 )
 from cratepy.records import dataclass
 
@@ -131,20 +121,8 @@ class _Binder:
                 if any(_is_correlated(argument) for argument in relation.arguments):
                     return relation
                 return self._input(table_function_input(relation, self._context), relation.columns)
-            case RecursiveReference():
-                return relation
-            case Filter() | Project() | ProjectSet() | Aggregation() | WindowCalculation() | Sort() | Limit():
-                return msgspec.structs.replace(relation, child=self.bound(relation.child))
-            case Join() | Apply():
-                left = self.bound(relation.left)
-                return msgspec.structs.replace(relation, left=left, right=self.bound(relation.right))
-            case SetOperation():
-                return msgspec.structs.replace(relation, children=tuple(self.bound(c) for c in relation.children))
-            case RecursiveQuery():
-                base = self.bound(relation.base)
-                return msgspec.structs.replace(relation, base=base, step=self.bound(relation.step))
             case _:
-                assert_never(relation)
+                return with_children(relation, [self.bound(child) for child in children(relation)])
 
     def _input(self, given: EngineInput, columns: tuple[OutputColumn, ...]) -> ExchangeInput:
         self.inputs.append(given)

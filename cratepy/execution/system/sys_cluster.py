@@ -18,7 +18,6 @@ from cratepy.model.table_health import table_health
 #: Severity of a health, as in CrateDB.
 SEVERITY: Final = {"GREEN": 1, "YELLOW": 2, "RED": 3}
 _AWARENESS: Final = "cluster.routing.allocation.awareness.attributes"
-#: A size that CrateDB shows as a number.
 _DEFAULTS: Final = {setting.name: setting.default for setting in CLUSTER_SETTINGS.values()}
 
 
@@ -51,6 +50,7 @@ def _shown(name: str, value: SettingValue) -> Any:
     known = CLUSTER_SETTINGS.get(name)
     if name == _AWARENESS:
         return str(value).split(",") if value else []
+    # The limit of operations is a size that CrateDB shows as a number.
     if known is None or not isinstance(value, int) or isinstance(value, bool) or name == OPERATION_LIMIT:
         return value
     return f"{value}ms" if known.kind == "time" else f"{value}b" if known.kind == "size" else value

@@ -32,8 +32,8 @@ class NodeClient:
         """That ends a running statement, too."""
         self._connection.close()
 
-    def sql(self, text: str, *arguments: Any) -> Any:
-        return self.request("/_sql?types&refresh", json.dumps({"stmt": text, "args": arguments}))
+    def sql(self, text: str) -> Any:
+        return self.request("/_sql?types&refresh", json.dumps({"stmt": text}))
 
     def request(self, path: str, body: str | None = None) -> Any:
         headers = {"content-type": "application/json"}

@@ -16,7 +16,8 @@ import msgspec
 
 from cratepy import limits
 from cratepy.server.commands.client import NodeClient, RequestFailed
-from cratepy.server.commands.terminal import Progress, print_table, printable
+from cratepy.server.commands.terminal import Progress, print_table
+from cratepy.server.logs import printable
 from cratepy.server.splitting import is_blank, split_statements
 
 #: CrateDB's ids of the two timestamps and of dates.

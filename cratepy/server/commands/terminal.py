@@ -11,11 +11,7 @@ from typing import Any
 from tqdm import tqdm
 
 from cratepy import limits
-
-
-def printable(text: str) -> str:
-    """Values must not steer the terminal."""
-    return text if text.isprintable() else "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+from cratepy.server.logs import printable
 
 
 def print_table(names: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
