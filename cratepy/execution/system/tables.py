@@ -24,6 +24,7 @@ from cratepy.execution.system import (
     pg_types,
     roles,
     snapshots,
+    summits,
     sys_cluster,
     sys_node,
 )
@@ -52,6 +53,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
         ("sys", sys_node.PROVIDERS),
         ("sys", checks.PROVIDERS),
         ("sys", snapshots.PROVIDERS),
+        ("sys", summits.PROVIDERS),
         ("sys", mirror_tables.SYS),
     )
     for table, provider in providers.items()
