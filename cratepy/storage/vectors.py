@@ -25,6 +25,8 @@ from cratepy.storage.stored import SegmentDamaged
 
 #: How many candidates a search keeps while it walks the graph: more find more, and take longer.
 _CANDIDATES: Final = 128
+#: The same while a vector is added. Twice as many make building twice as slow, and searches hardly better.
+_BUILD_CANDIDATES: Final = 64
 #: A candidate of the graph costs as much as comparing so many vectors in a row.
 _CANDIDATE_COST: Final = 32
 #: Vectors added between two looks at whether the shard is closed.
@@ -146,7 +148,7 @@ def _opened(block: LiveBlock, source: str, length: int) -> Any:
 def _empty_index(length: int) -> Any:
     from usearch.index import Index
 
-    return Index(ndim=length, metric="l2sq", dtype="f32", enable_key_lookups=False)
+    return Index(ndim=length, metric="l2sq", dtype="f32", expansion_add=_BUILD_CANDIDATES, enable_key_lookups=False)
 
 
 def _matrix(column: pa.Array, length: int) -> tuple[np.ndarray, np.ndarray]:
