@@ -758,9 +758,9 @@ TRIM_CHANGE_BYTES: Final = 96 * MIB
 TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
 #: Statements of which a node keeps figures for EXPLAIN ANALYZE.
 PROFILES_MAX: Final = 64
-#: Row groups of Parquet files with more bytes in the wanted columns, or files with more groups, are read in batches by one thread.
-WHOLE_ROW_GROUP_BYTES_MAX: Final = 32 * MIB
-WHOLE_ROW_GROUPS_MAX: Final = 4_096
+#: The engine decodes Parquet files itself if they are no more, and no row group has more bytes in the wanted columns: it holds those whole.
+DECODED_FILES_MAX: Final = 1_024
+DECODED_ROW_GROUP_BYTES_MAX: Final = 64 * MIB
 #: Larger batches travel uncompressed: their receiver unpacks them on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import importlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -11,8 +11,9 @@ import trio
 
 from cratepy import limits
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.inputs import Unread
+from cratepy.execution.engine.inputs import ParquetFiles
 from cratepy.execution.outside import Outside
+from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.external import FileCall, FileTable
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ExternalScan, Item
@@ -69,13 +70,18 @@ class ExternalData:
         else:
             await (await self.foreign()).read(scan, scan.origin, context, take)
 
-    async def row_groups(self, scan: ExternalScan, context: StatementContext) -> Sequence[Unread]:
-        """The parts of a scan of Parquet files, if the engine may read them itself, side by side; else none."""
-        if not isinstance(scan.origin, FileTable) or scan.limit is not None or not scan.columns:
-            return ()
+    async def parquet_files(self, scan: ExternalScan, context: StatementContext) -> ParquetFiles | None:
+        """The files of a scan, if the engine may decode them itself."""
+        is_whole = isinstance(scan.origin, FileTable) and scan.limit is None and scan.columns
+        if not is_whole or not is_open(AccessPath.PARQUET_DECODING, context.settings):
+            return None
         from cratepy.execution.files.scans import FileScan
 
-        return await self._in_thread(FileScan(scan, scan.origin, context, self._outside).row_groups)
+        assert isinstance(scan.origin, FileTable)
+        found: ParquetFiles | None = await self._in_thread(
+            FileScan(scan, scan.origin, context, self._outside).parquet_files
+        )
+        return found
 
     async def foreign(self) -> ForeignDatabases:
         module = await self._in_thread(importlib.import_module, "cratepy.execution.foreign")

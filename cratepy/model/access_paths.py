@@ -55,6 +55,8 @@ class AccessPath(StrEnum):
     JOIN_FILTERS = "join_filters"
     #: A scan that fits the memory is read whole before the engine starts. Closed: block by block, as the engine asks.
     WHOLE_SCANS = "whole_scans"
+    #: Parquet files that are grouped or sorted are decoded by the engine. Closed: by the reader of COPY FROM.
+    PARQUET_DECODING = "parquet_decoding"
     #: The sizes of tables decide where rows travel and which join comes first. Closed: every table may be large.
     TABLE_SIZES = "table_sizes"
     #: A search reads the copy of each shard that is nearest, or that spreads the work. Closed: the primary.

@@ -5,6 +5,7 @@ import http.server
 import json
 import threading
 import urllib.request
+from decimal import Decimal
 
 import psycopg
 import pyarrow as pa
@@ -72,6 +73,69 @@ def test_row_groups_and_columns_that_are_not_wanted_are_not_read(node, tmp_path)
     assert node.sql(f"SELECT sum(a) FROM read_parquet('{path}') WHERE a BETWEEN 100 AND ?", [101])["rows"] == [[201]]
     with pytest.raises(SqlError, match=r"t\.parquet"):
         node.sql(f"SELECT sum(a) FROM read_parquet('{path}')")
+
+
+def _both_ways(node, sql):
+    """The rows as the engine decodes the files, which are those of the general reader; and whether the engine did."""
+    with psycopg.connect(node.dsn, autocommit=True) as connection:
+        rows = repr(connection.execute(sql).fetchall())
+        is_decoded = "Read: rows=" in str(connection.execute(f"EXPLAIN ANALYZE {sql}").fetchall())
+        connection.execute("SET closed_access_paths = 'parquet_decoding'")
+        assert repr(connection.execute(sql).fetchall()) == rows
+    return rows, is_decoded
+
+
+TICKS = [-1_000_001, -999, None, 1, 999_999, 1_000_000, 1_000_001, 1_700_000_000_123_456]
+TEXTS = ["", "b", None, "é" * 20, "a", "b", "zz", "B"]
+COLUMNS = {
+    "tiny": (pa.array([-128, 0, None, 1, 2, 3, 4, 127], pa.int8()), "v > 1", True),
+    "long": (pa.array([-(2**63), 0, None, 1, 2, 3, 4, 2**63 - 1]), "v <= 1.5", True),
+    "nan": (pa.array([1.0, float("nan"), None, -0.0, 0.0, 2.0, float("inf"), 3.0]), "v > 2.5", True),
+    "flag": (pa.array([True, False, None] * 2), "v", True),
+    "text": (pa.array(TEXTS), "v >= 'b'", True),
+    "large": (pa.array(TEXTS, pa.large_string()), "v LIKE '%é%'", True),
+    "codes": (pa.array(TEXTS).dictionary_encode(), "v IN ('a', 'b')", True),
+    "day": (pa.array([-1, 0, None, 19_000], pa.date32()), "v < '1970-01-02'", True),
+    "price": (pa.array([Decimal("1.25"), None, Decimal("-3.50")], pa.decimal128(9, 2)), "v > 1", True),
+    "millis": (pa.array(TICKS[:-1], pa.timestamp("ms", "Asia/Tokyo")), "v >= 1", True),
+    "micros": (pa.array(TICKS, pa.timestamp("us", "UTC")), "v = 1000", True),
+    "nanos": (pa.array(TICKS, pa.timestamp("ns")), "v <= 0", True),
+    "unsigned": (pa.array([0, 255, None], pa.uint8()), "v > 200", False),
+    "binary": (pa.array([b"a", None, b"b"]), "v = 'a'", False),
+}
+
+
+@pytest.mark.parametrize("name", COLUMNS)
+def test_the_engine_decodes_parquet_as_the_general_reader_does(node, tmp_path, name):
+    values, condition, is_for_engine = COLUMNS[name]
+    for file in ("it's [1] 100%.parquet", "other"):
+        pq.write_table(pa.table({'A "b"': range(len(values)), "v": values}), tmp_path / file, row_group_size=2)
+    for where in ("true", condition, f"NOT ({condition})"):
+        sql = f'''SELECT "A ""b""", v::text FROM read_parquet('{tmp_path}/*') WHERE {where} ORDER BY 1'''
+        assert _both_ways(node, sql)[0] != "[]"
+    joined = f"SELECT count(a.v) FROM read_parquet('{tmp_path}/*') a, generate_series(1, 10000)"
+    assert _both_ways(node, joined)[1] is is_for_engine
+
+
+def test_parquet_files_of_different_types_or_named_twice_are_read_whole(node, tmp_path):
+    pq.write_table(pa.table({"v": [1, 2]}), tmp_path / "a")
+    pq.write_table(pa.table({"v": [0.5]}), tmp_path / "b")
+    pq.write_table(pa.table({"w": [7]}), tmp_path / "c")
+    assert _both_ways(node, f"SELECT count(*), sum(v) FROM read_parquet('{tmp_path}/*')")[0] == "[(4, 3.5)]"
+    assert _both_ways(node, f"SELECT sum(v) FROM read_parquet(['{tmp_path}/a', '{tmp_path}/a'])")[0] == "[(6,)]"
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_text_in_parquet_that_is_no_utf8_is_named_with_its_file_and_row(node, tmp_path, is_nested):
+    texts = pa.array([b"fine", b"\xff", b"also"]).view(pa.string())
+    pq.write_table(pa.table({"v": pa.ListArray.from_arrays(range(4), texts) if is_nested else texts}), tmp_path / "bad")
+    with pytest.raises(SqlError, match=r"bad: (row|line) 2\b.*UTF-8"):
+        node.sql(f"SELECT count(DISTINCT v) FROM read_parquet('{tmp_path}/bad')")
+
+
+def test_the_sample_table_answers_the_first_query_of_cratedbs_guides(node):
+    found = node.sql("SELECT mountain, height, latitude(coordinates) FROM sys.summits ORDER BY height DESC LIMIT 2")
+    assert found["rows"] == [["Mont Blanc", 4808, 45.8325], ["Monte Rosa", 4634, 45.93694]]
 
 
 def test_an_upload_makes_a_table_and_the_next_one_fills_it(node):

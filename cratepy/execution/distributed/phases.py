@@ -41,6 +41,7 @@ from cratepy.execution.distributed.runs import Run
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.unroutable import node_lost, node_stops, unroutable_error
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.failures import FilesNotDecoded
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.external import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
@@ -68,6 +69,8 @@ logger = logging.getLogger(__name__)
 
 #: Takes a batch of the last phase; False if the client wants no more.
 Deliver = Callable[[pa.RecordBatch], Awaitable[bool]]
+#: The same for a batch and the number of its partition.
+Take = Callable[[int, pa.RecordBatch], Awaitable[bool]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,6 +165,18 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
             title = f"Phase {phase.id} on {parts.name_of(parts.node_id)}"
             stack.enter_context(parts.profiles.measuring(title, operation, parts.clock))
         receivers = _accept(phase, run, parts, stack)
+
+        async def compute(inputs: list[FragmentInput], take: Take) -> None:
+            try:
+                await _compute(phase, run, parts, inputs, operation, take)
+            except FilesNotDecoded:
+                if operation.rows_given:
+                    raise
+                for place, leaf in enumerate(leaves(phase.relation)):
+                    if isinstance(leaf, ExternalScan) and inputs[place].files:
+                        inputs[place] = await _read_external(leaf, run, parts, operation, stack)
+                await _compute(phase, run, parts, inputs, operation, take)
+
         if phase.output is None:
             assert deliver is not None, "the last phase runs on the handler"
             deliver = _counting(deliver, operation)
@@ -183,7 +198,7 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
                 return True
             inputs = await _inputs(phase, run, parts, receivers, operation, stack)
             run.is_drained = True
-            await _compute(phase, run, parts, inputs, operation, lambda _, batch: deliver(batch))
+            await compute(inputs, lambda _, batch: deliver(batch))
             return True
         inputs = await _inputs(phase, run, parts, receivers, operation, stack)
         async with outbox(
@@ -202,7 +217,7 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
                 operation.bytes_sent = box.bytes_sent
                 return True
 
-            await _compute(phase, run, parts, inputs, operation, send)
+            await compute(inputs, send)
         return True
 
 
@@ -244,25 +259,29 @@ async def _inputs(
     for phase_id in receivers:
         buffers[phase_id] = _buffer(parts, operation, stack)
     await collect_all([(receiver, buffers[i]) for i, of_phase in receivers.items() for receiver in of_phase])
-    collected = {i: [await buffer.batches()] for i, buffer in buffers.items()}
     remaining = iter(local)
     inputs = []
     for leaf in wanted:
         if isinstance(leaf, ExternalScan):
             # Of rows that are only passed on people expect the order of the file, which several threads would lose.
-            if _is_aggregated(phase.relation) and (groups := await parts.external.row_groups(leaf, run.plan.context)):
-                inputs.append(FragmentInput(output_columns(leaf), [], groups, is_slow=True))
-                continue
-            buffer = _buffer(parts, operation, stack)
-            await parts.external.read(leaf, run.plan.context, buffer.add)
-            inputs.append(FragmentInput(output_columns(leaf), [await buffer.batches()]))
-        else:
-            inputs.append(
-                FragmentInput(leaf.columns, collected[leaf.phase])
-                if isinstance(leaf, ExchangeInput)
-                else next(remaining)
+            files = (
+                await parts.external.parquet_files(leaf, run.plan.context) if _is_aggregated(phase.relation) else None
             )
+            given = FragmentInput(output_columns(leaf), [], files=files)
+            inputs.append(given if files else await _read_external(leaf, run, parts, operation, stack))
+        elif isinstance(leaf, ExchangeInput):
+            inputs.append(await buffers[leaf.phase].as_input(leaf.columns))
+        else:
+            inputs.append(next(remaining))
     return inputs
+
+
+async def _read_external(
+    leaf: ExternalScan, run: Run, parts: NodeParts, operation: Operation, stack: contextlib.ExitStack
+) -> FragmentInput:
+    buffer = _buffer(parts, operation, stack)
+    await parts.external.read(leaf, run.plan.context, buffer.add)
+    return await buffer.as_input(output_columns(leaf))
 
 
 def _buffer(parts: NodeParts, operation: Operation, stack: contextlib.ExitStack) -> BatchBuffer:
@@ -305,7 +324,7 @@ async def _compute(
     parts: NodeParts,
     inputs: Sequence[FragmentInput],
     operation: Operation,
-    take: Callable[[int, pa.RecordBatch], Awaitable[bool]],
+    take: Take,
 ) -> None:
     """Run the fragment and give its batches to ``take`` until that returns False."""
     context = run.plan.context

@@ -19,6 +19,8 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, DiskFull
 from cratepy.execution.batches import batch_bytes, compact
 from cratepy.execution.cpu import Workers
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.model.relations import OutputColumn
 
 
 class BatchBuffer:
@@ -60,9 +62,14 @@ class BatchBuffer:
 
     async def batches(self) -> list[pa.RecordBatch]:
         """All batches in the order they came; nothing can be added afterwards."""
-        if self._writer is None:
-            return self._batches
-        return self._batches + await self._workers.files(self._read)
+        if self._writer is not None:
+            self._batches = self._batches + await self._workers.files(self._read)
+            self._writer = None
+        return self._batches
+
+    async def as_input(self, columns: tuple[OutputColumn, ...]) -> FragmentInput:
+        """The same for the engine."""
+        return FragmentInput(columns, [await self.batches()], is_spilled=self.file_bytes > 0)
 
     def close(self) -> None:
         """Let go of memory and file; batches given out stay readable."""

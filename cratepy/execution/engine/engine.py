@@ -8,8 +8,6 @@ node's. Facts and figures about DataFusion that shaped this: docs/architecture/e
 
 from __future__ import annotations
 
-import contextlib
-import enum
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -26,7 +24,9 @@ from cratepy.execution.engine.expressions import Text
 from cratepy.execution.engine.inputs import ROW_MARKER, FragmentInput, Series, bind, unread_bytes
 from cratepy.execution.engine.kernels import BatchTooLarge, Notes, encoded, weighed
 from cratepy.execution.engine.measures import FRAMES
+from cratepy.execution.engine.parquet import register_parquet
 from cratepy.execution.engine.render import Renderer
+from cratepy.execution.engine.sessions import SessionKind, Sessions, Way
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
 from cratepy.execution.engine.substitution import substituted
@@ -52,7 +52,7 @@ from cratepy.model.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
-    from datafusion import RuntimeEnvBuilder, SessionContext
+    from datafusion import SessionContext
 
     from cratepy.execution.engine.loop import LoopThread
 
@@ -66,35 +66,11 @@ _LONG_BATCH_ROWS: Final = 32_768
 #: What spills holds many batches at once, so with a small pool they have to be short.
 _POOL_BYTES_A_ROW: Final = 16 * limits.KIB
 _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
-#: DataFusion's parser refuses deeper SQL (its default is 50). Each of our operators is a level of the rendered text, and
-#: joined-in subqueries repeat their left side, so that the nesting of what people write says little.
-_SQL_NESTING_MAX: Final = 400
+
+_BATCH_ROWS_OF: Final = {Way.NARROW: 128, Way.NARROWEST: 4}
 
 
-#: Sessions of a kind kept for the next fragment.
-_IDLE_SESSIONS_MAX: Final = 8
-
-
-class _Way(enum.Enum):
-    """How a fragment is run, in the order tried: the next one takes over if memory is exhausted before the first batch.
-
-    Partitions side by side may not spill: a repartitioning that spills from two inputs at once waits for ever
-    (apache/datafusion issue 24883). So they run without a disk, and what does not fit runs again in one partition.
-    """
-
-    PARALLEL = enum.auto()
-    SPILLING = enum.auto()
-    #: Hash joins cannot spill, sort-merge joins can.
-    MERGING = enum.auto()
-    #: What a function makes of the usual number of rows is too much: fewer rows at once.
-    NARROW = enum.auto()
-    NARROWEST = enum.auto()
-
-
-_BATCH_ROWS_OF: Final = {_Way.NARROW: 128, _Way.NARROWEST: 4}
-
-
-def _next_way(ways: list[_Way], error: BaseException) -> bool:
+def _next_way(ways: list[Way], error: BaseException) -> bool:
     """Whether there is another way after the first of these has failed; then it is the first."""
     tried = ways.pop(0)
     if failures.is_batch_too_large(error):
@@ -102,21 +78,6 @@ def _next_way(ways: list[_Way], error: BaseException) -> bool:
     elif not failures.is_exhausted(error) or tried in _BATCH_ROWS_OF:
         return False
     return bool(ways)
-
-
-@dataclass(frozen=True, slots=True)
-class _SessionKind:
-    """What differs between the engine's sessions."""
-
-    partitions: int
-    batch_rows: int
-    way: _Way
-    has_union: bool
-    #: The built sides of all joins are so small that one thread builds each for all.
-    has_small_builds: bool = False
-    has_chosen_sides: bool = False
-    #: Of a statement with a pool of its own; else 0.
-    memory_bytes: int = 0
 
 
 @dataclass(slots=True)
@@ -151,14 +112,12 @@ class Engine:
         spill_path.mkdir(parents=True, exist_ok=True)
         self._memory_bytes = memory_bytes
         self._partitions = partitions
-        self._spill_path = spill_path
         self._operation_limit = operation_limit
-        self._pools: dict[bool, RuntimeEnvBuilder] = {}
+        self._sessions = Sessions(memory_bytes=memory_bytes, spill_path=spill_path)
         self._heavy_turns = trio.CapacityLimiter(max(2, memory_bytes // limits.HEAVY_FRAGMENT_BYTES))
         self._spilling_turn = trio.CapacityLimiter(1)
         self._loop: LoopThread | None = None
         self._lock = threading.Lock()
-        self._idle: dict[_SessionKind, list[SessionContext]] = {}
 
     @property
     def waiting(self) -> int:
@@ -173,8 +132,8 @@ class Engine:
 
     def prepare(self) -> None:
         """Do on this thread what the first fragment would wait for: load the library, make a session."""
-        kind = _SessionKind(1, _BATCH_ROWS, _Way.SPILLING, False)
-        self._put_back(self._session(kind), kind, tables=0, kernels=0)
+        kind = SessionKind(1, _BATCH_ROWS, Way.SPILLING, False)
+        self._sessions.put_back(self._sessions.take(kind), kind)
 
     def _loop_thread(self) -> LoopThread:
         """Called on a worker thread: the first call imports asyncio, which is for streams only."""
@@ -249,7 +208,7 @@ class Engine:
         *,
         keeps_order: bool = False,
     ) -> list[pa.RecordBatch]:
-        ways = [_Way.SPILLING] if keeps_order else self._ways(relation, inputs)
+        ways = [Way.SPILLING] if keeps_order else self._ways(relation, inputs)
         while True:
             try:
                 fragment = self._prepared(relation, inputs, context, notes, ways[0])
@@ -263,7 +222,7 @@ class Engine:
 
     def explain(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> str:
         """The SQL text of a fragment, for EXPLAIN VERBOSE and for people."""
-        return self._prepared(relation, inputs, context, Notes(), _Way.SPILLING).sql
+        return self._prepared(relation, inputs, context, Notes(), Way.SPILLING).sql
 
     def evaluate(self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> pa.RecordBatch:
         """Columns ``c<item id>`` computed from the batch's columns ``c<id>``. Raises CrateError."""
@@ -298,10 +257,10 @@ class Engine:
 
     # --- preparing ---
 
-    def _ways(self, relation: Relation, inputs: Sequence[FragmentInput]) -> list[_Way]:
-        ways = [_Way.SPILLING, _Way.MERGING] if _has_join(relation) else [_Way.SPILLING]
+    def _ways(self, relation: Relation, inputs: Sequence[FragmentInput]) -> list[Way]:
+        ways = [Way.SPILLING, Way.MERGING] if _has_join(relation) else [Way.SPILLING]
         if self._partitions > 1 and sum(one.row_count for one in inputs) > _ONE_PARTITION_ROWS_MAX:
-            return [_Way.PARALLEL, *ways]
+            return [Way.PARALLEL, *ways]
         return ways
 
     def _prepared(
@@ -310,30 +269,30 @@ class Engine:
         given: Sequence[FragmentInput],
         context: StatementContext,
         notes: Notes,
-        way: _Way,
+        way: Way,
     ) -> _Fragment:
         bound, inputs = bind(relation, given, context)
         flat = without_subqueries(bound)
         memory_bytes = self._memory_of(context)
         text = Text(context, notes, memory_bytes)
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)
-        sql = Renderer(text, guard, gathers_sides=way is _Way.MERGING).sql(flat)
+        sql = Renderer(text, guard, gathers_sides=way is Way.MERGING).sql(flat)
         series_check = guard.number_check() if any(isinstance(one, Series) for one in inputs) else ""
-        partitions = self._partitions if way is _Way.PARALLEL else 1
+        partitions = self._partitions if way is Way.PARALLEL else 1
         batch_rows = min(guard.batch_rows, _BATCH_ROWS_OF.get(way, _BATCH_ROWS))
         if (
-            way is _Way.PARALLEL
+            way is Way.PARALLEL
             and batch_rows == _BATCH_ROWS
             and not text.kernels
             and memory_bytes >= limits.ENGINE_MEMORY_BYTES
         ):
             batch_rows = _LONG_BATCH_ROWS
-        if way is not _Way.PARALLEL:
-            batch_rows = min(batch_rows, max(_BATCH_ROWS_OF[_Way.NARROW], memory_bytes // _POOL_BYTES_A_ROW))
+        if way is not Way.PARALLEL:
+            batch_rows = min(batch_rows, max(_BATCH_ROWS_OF[Way.NARROW], memory_bytes // _POOL_BYTES_A_ROW))
         sides = [node.likely_rows for node in nodes(flat) if isinstance(node, Join)]
         # If memory was exhausted the planner may have been wrong, and the engine sees how many rows there are.
-        is_chosen = bool(sides) and way is _Way.PARALLEL and all(sides)
-        kind = _SessionKind(
+        is_chosen = bool(sides) and way is Way.PARALLEL and all(sides)
+        kind = SessionKind(
             partitions,
             batch_rows,
             way,
@@ -343,8 +302,8 @@ class Engine:
             memory_bytes=memory_bytes if memory_bytes < self._memory_bytes else 0,
         )
         room = self.held_bytes_max(context) if is_open(AccessPath.WHOLE_SCANS, context.settings) else -1
-        is_reusable = not series_check and not kind.memory_bytes
-        session = self._session(kind)
+        is_reusable = not series_check and not kind.memory_bytes and batch_rows >= _BATCH_ROWS
+        session = self._sessions.take(kind)
         for kernel in text.kernels:
             session.register_udf(kernel)
         for function in text.window_functions:
@@ -352,10 +311,13 @@ class Engine:
         for number, one in enumerate(inputs):
             if isinstance(one, Series):
                 session.sql(f"CREATE VIEW i{number} AS {_series_sql(one, series_check)}")
-            elif (one.unread and (unread_bytes(one) > room or one.is_slow)) or (way is _Way.MERGING and one.columns):
+            elif one.files:
+                register_parquet(session, f"i{number}", one.columns, one.files)
+                is_reusable = False
+            elif (one.unread and unread_bytes(one) > room) or ((way is Way.MERGING or one.is_spilled) and one.columns):
                 from cratepy.execution.engine.streamed import register_streamed
 
-                may_spill = way is not _Way.PARALLEL
+                may_spill = way is not Way.PARALLEL
                 rows = batch_rows if batch_rows < _BATCH_ROWS or may_spill else _LONG_BATCH_ROWS
                 register_streamed(
                     session, f"i{number}", one, notes, partitions=partitions, batch_rows=rows, compacts=may_spill
@@ -368,9 +330,13 @@ class Engine:
 
         def release() -> None:
             if is_reusable:
-                self._put_back(session, kind, tables=len(inputs), kernels=len(text.kernels))
+                for number in range(len(inputs)):
+                    session.deregister_table(f"i{number}")
+                for number in range(len(text.kernels)):
+                    session.deregister_udf(f"k{number + 1}")
                 for function in text.window_functions:
                     session.deregister_udwf(function.name)
+                self._sessions.put_back(session, kind)
 
         return _Fragment(session, sql, text, notes, arrow_schema(output_columns(relation)), release)
 
@@ -384,75 +350,6 @@ class Engine:
         return (
             min(max(asked, limits.OPERATION_MEMORY_BYTES_MIN), self._memory_bytes) if asked > 0 else self._memory_bytes
         )
-
-    def _environment(self, kind: _SessionKind) -> RuntimeEnvBuilder:
-        """One pool is for fragments that run side by side, one as large for those that may spill."""
-        # Imported at the first use: a node that is only written to and read by key never needs it.
-        from datafusion import RuntimeEnvBuilder
-
-        size, may_spill = kind.memory_bytes or self._memory_bytes, kind.way is not _Way.PARALLEL
-        if may_spill:
-            made = RuntimeEnvBuilder().with_disk_manager_specified(str(self._spill_path)).with_fair_spill_pool(size)
-        else:
-            made = RuntimeEnvBuilder().with_disk_manager_disabled().with_greedy_memory_pool(size)
-        return made if kind.memory_bytes else self._pools.setdefault(may_spill, made)
-
-    def _session(self, kind: _SessionKind) -> SessionContext:
-        """A session without tables and kernels, used before if there is one: making one takes as long as planning."""
-        from datafusion import SessionConfig, SessionContext
-
-        with contextlib.suppress(KeyError, IndexError):
-            return self._idle[kind].pop()
-        config = (
-            SessionConfig()
-            .with_target_partitions(2 if kind.way is _Way.MERGING else kind.partitions)
-            .with_batch_size(kind.batch_rows)
-            .set("datafusion.sql_parser.dialect", "PostgreSQL")
-            .set("datafusion.sql_parser.recursion_limit", str(_SQL_NESTING_MAX))
-            .set("datafusion.optimizer.prefer_hash_join", "false" if kind.way is _Way.MERGING else "true")
-            .set("datafusion.optimizer.join_reordering", "false" if kind.has_chosen_sides else "true")
-            .set("datafusion.optimizer.repartition_joins", "false" if kind.has_small_builds else "true")
-            # Whole numbers find their partners in an array instead of a hash table, also if they are sparse.
-            .set("datafusion.execution.perfect_hash_join_min_key_density", "0.02" if kind.has_small_builds else "0.15")
-            .set(
-                "datafusion.execution.perfect_hash_join_small_build_threshold",
-                "262144" if kind.has_small_builds else "1024",
-            )
-            # They reach only scans of files, and take time to make.
-            .set("datafusion.optimizer.enable_join_dynamic_filter_pushdown", "false")
-            .set(
-                "datafusion.execution.sort_spill_reservation_bytes",
-                str(min(10 * limits.MIB, (kind.memory_bytes or self._memory_bytes) // 32)),
-            )
-            # Sorting the branches of a union each for itself fails at planning if a key is constant in one of them.
-            .set("datafusion.optimizer.repartition_sorts", "false" if kind.has_union else "true")
-            # `x IS TRUE` is never NULL for the planner and may be for what it plans; both are right about the rows.
-            .set("datafusion.execution.skip_physical_aggregate_schema_check", "true")
-        )
-        if kind.way is _Way.MERGING:
-            # It joins by merging only in several partitions. Nothing else is spread, so each repartitioning has one input.
-            for option in (
-                "enable_round_robin_repartition",
-                "repartition_aggregations",
-                "repartition_windows",
-                "repartition_file_scans",
-            ):
-                config = config.set(f"datafusion.optimizer.{option}", "false")
-        session = SessionContext(config, self._environment(kind))
-        if kind.way is _Way.MERGING:
-            # Else the sort of one side merges its runs with all of the pool, and leaves none to the other.
-            session.sql("SET datafusion.runtime.max_spill_merge_fan_in = 4")
-        return session
-
-    def _put_back(self, session: SessionContext, kind: _SessionKind, *, tables: int, kernels: int) -> None:
-        for number in range(tables):
-            session.deregister_table(f"i{number}")
-        for number in range(kernels):
-            session.deregister_udf(f"k{number + 1}")
-        if kind.batch_rows >= _BATCH_ROWS:
-            idle = self._idle.setdefault(kind, [])
-            if len(idle) < _IDLE_SESSIONS_MAX:
-                idle.append(session)
 
     def _spread(self, given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
         """The batches as they are if they come in enough partitions, else dealt out; never an empty list."""

@@ -13,6 +13,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import (
+    BadCopyFileFormat,
     CardinalityViolation,
     CircuitBreaking,
     CrateError,
@@ -50,6 +51,13 @@ _EXHAUSTED: Final = re.compile(
 _BATCH_TOO_LARGE: Final = re.compile(f"{BatchTooLarge.__name__}|[oO]ffset ?[oO]verflow")
 
 
+_OF_FILES: Final = re.compile("Parquet|Object ?Store")
+
+
+class FilesNotDecoded(BadCopyFileFormat):
+    """The engine could not read its Parquet files. It tells neither which nor where, so our own reader is asked next."""
+
+
 def is_exhausted(error: BaseException) -> bool:
     """Whether the engine ran out of the memory it may use."""
     return isinstance(error, MemoryError) or _EXHAUSTED.search(str(error)) is not None
@@ -75,6 +83,8 @@ def translated(error: BaseException, *, noted: CrateError | None, job_id: str, m
     if is_exhausted(error):
         _log.info("job %s: %s", job_id, text)
         return exhausted(job_id, memory_bytes)
+    if _OF_FILES.search(text):
+        return FilesNotDecoded("a Parquet file is damaged, or has changed while it was read")
     for pattern, kind, message in _PATTERNS:
         if pattern.search(text):
             return kind(message)

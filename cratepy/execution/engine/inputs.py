@@ -36,6 +36,7 @@ from cratepy.model.relations import (
     with_children,
 )
 from cratepy.records import dataclass
+from cratepy.storage.operations import ColumnRange
 
 #: The name of the column an input without columns has, because batches without columns forget their rows.
 ROW_MARKER: Final = "none"
@@ -59,6 +60,17 @@ class Unread(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
+class ParquetFiles:
+    """Files that the engine decodes. ``schema`` has a field for each column of the input, under its name in the files."""
+
+    paths: tuple[str, ...]
+    schema: pa.Schema
+    row_count: int
+    #: Rows outside of these are not wanted.
+    ranges: Sequence[ColumnRange]
+
+
+@dataclass(frozen=True, slots=True)
 class FragmentInput:
     """Rows for one leaf: the columns (fields ``c<id>``) and, for each partition, its batches."""
 
@@ -66,13 +78,14 @@ class FragmentInput:
     partitions: list[list[pa.RecordBatch]]
     #: Instead of the batches.
     unread: Sequence[Unread] = ()
-    #: Reading them is much of the work, so the engine's threads should share it.
-    is_slow: bool = False
+    files: ParquetFiles | None = None
+    #: Some batches lie in a mapped file. The engine copies those of their buffers that are not aligned, so it is given one at a time.
+    is_spilled: bool = False
 
     @property
     def row_count(self) -> int:
         here = sum(batch.num_rows for partition in self.partitions for batch in partition)
-        return here + sum(part.row_count for part in self.unread)
+        return here + sum(part.row_count for part in self.unread) + (self.files.row_count if self.files else 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,6 +42,7 @@ from cratepy.model.types import (
     numeric,
     object_of,
 )
+from cratepy.model.utf8 import is_utf8
 from cratepy.storage.operations import ColumnRange
 
 _TYPES: Final[dict[pa.DataType, DataType]] = {
@@ -128,22 +129,33 @@ def _of_parquet(
         array = array.cast(_plain_type(array.type), safe=False)
         if pa.types.is_binary(array.type):
             array = array.cast(pa.string())
-        if pa.types.is_string(array.type):
-            return array
-        if pa.types.is_int64(array.type) and data_type.is_timestamp:
-            return array
-        if _is_cast_by_arrow(array.type, data_type):
-            return at_rest(array, data_type)
+        # Arrow's reader does not look whether texts are UTF-8.
+        if is_utf8(array):
+            if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
+                return array
+            if _is_cast_by_arrow(array.type, data_type):
+                return at_rest(array, data_type)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
         pass  # Some value does not fit: each is looked at.
     values: list[Any] = []
-    for row, value in enumerate(array.to_pylist()):
+    for row, value in enumerate(_python_values(array)):
         try:
             values.append(raw_value(value))
         except UnicodeDecodeError:
             errors.setdefault(row, ConversionError("Cannot cast a binary value to type `text`: it is not UTF-8"))
             values.append(None)
     return values
+
+
+def _python_values(array: pa.Array) -> list[Any]:
+    """A value with a text that is not UTF-8 is given as the bytes of that text."""
+    try:
+        return list(array.to_pylist())
+    except UnicodeDecodeError as error:
+        if len(array) == 1:
+            return [error.object]
+    middle = len(array) // 2
+    return _python_values(array[:middle]) + _python_values(array[middle:])
 
 
 def _plain_type(arrow_type: pa.DataType) -> pa.DataType:

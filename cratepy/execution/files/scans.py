@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
@@ -14,6 +13,8 @@ from cratepy import limits
 from cratepy.errors import ColumnUnknown, CrateError
 from cratepy.execution.access.pruning import column_ranges
 from cratepy.execution.batches import batch_of
+from cratepy.execution.engine.inputs import ParquetFiles
+from cratepy.execution.engine.parquet import decoded_type
 from cratepy.execution.files.blocks import ParsedBlock
 from cratepy.execution.files.cells import read_texts
 from cratepy.execution.files.chunks import Chunk, opened, parquet_file, read_chunks
@@ -22,7 +23,7 @@ from cratepy.execution.files.encodings import as_text
 from cratepy.execution.files.header import HEADER_BYTES
 from cratepy.execution.files.json_rows import json_memory, parse_json
 from cratepy.execution.files.options import CopyOptions, copy_options
-from cratepy.execution.files.parquet_rows import may_match, parse_parquet
+from cratepy.execution.files.parquet_rows import parse_parquet
 from cratepy.execution.files.records import records
 from cratepy.execution.files.sources import SourceFile, find_files
 from cratepy.execution.outside import Outside
@@ -35,24 +36,8 @@ from cratepy.model.names import RelationName
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ExternalScan, ScanColumn, output_columns
 from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import TEXT, DataType
-from cratepy.model.utf8 import is_utf8
-from cratepy.records import dataclass
-from cratepy.storage.columns import selected_views
 
 _SAMPLE_HINT: Final = " (columns and types were inferred from the first rows; say sample_size => -1 for all)"
-
-
-@dataclass(frozen=True, slots=True)
-class RowGroup:
-    """Of a Parquet file, not read yet."""
-
-    row_count: int
-    size_bytes: int
-    read: Callable[[], pa.RecordBatch]
-
-    def memory_bytes(self) -> int:
-        return self.size_bytes
 
 
 class FileScan:
@@ -74,44 +59,24 @@ class FileScan:
             with in_file(file):
                 yield from ((file, chunk) for chunk in read_chunks(file, self._options, self._wanted, self._ranges))
 
-    def row_groups(self) -> list[RowGroup]:
-        """Those that may match; none unless all files are Parquet of this machine, with groups that can be read whole."""
-        if self._options.format != "parquet" or any("://" in uri.removeprefix("file://") for uri in self._table.uris):
-            return []
-        found: list[RowGroup] = []
-        for file in existing_files(self._table.uris, self._options, self._outside):
+    def parquet_files(self) -> ParquetFiles | None:
+        """The files, if the engine can decode them: Parquet of this machine, whose wanted columns need no conversion."""
+        table = self._table
+        if self._options.format != "parquet" or table.missing_words or set(self._wanted) & set(table.converted):
+            return None
+        if any("://" in uri.removeprefix("file://") for uri in table.uris):
+            return None
+        files = existing_files(table.uris, self._options, self._outside)
+        paths = tuple(file.path for file in files)
+        if not all(paths) or len(set(paths)) < len(paths) or len(paths) > limits.DECODED_FILES_MAX:
+            return None
+        schemas, rows = set(), 0
+        for file in files:
             with in_file(file), opened(file) as raw, parquet_file(file, raw) as parquet:
-                metadata, schema, first = parquet.metadata, parquet.schema_arrow, 1
-            for number, group in enumerate(map(metadata.row_group, range(metadata.num_row_groups))):
-                if group.num_rows and may_match(group, schema, self._ranges):
-                    chunks = [
-                        c for c in map(group.column, range(group.num_columns)) if c.path_in_schema in self._wanted
-                    ]
-                    size = sum(max(chunk.total_uncompressed_size, 8 * group.num_rows) for chunk in chunks)
-                    if (
-                        len(chunks) != len(self._wanted)
-                        or size > limits.WHOLE_ROW_GROUP_BYTES_MAX
-                        or len(found) >= limits.WHOLE_ROW_GROUPS_MAX
-                    ):
-                        return []
-                    found.append(
-                        RowGroup(group.num_rows, size, partial(self._row_group, file, metadata, number, first))
-                    )
-                first += group.num_rows
-        return found
-
-    def _row_group(self, file: SourceFile, metadata: Any, number: int, first: int) -> pa.RecordBatch:
-        texts = [column.source for column in self._scan.columns if column.type == TEXT]
-        with (
-            in_file(file),
-            opened(file) as raw,
-            parquet_file(file, raw, metadata=metadata, read_dictionary=texts) as parquet,
-        ):
-            (batch,) = parquet.read_row_group(number, self._wanted, use_threads=False).combine_chunks().to_batches()
-        arrays = [_as_it_is(batch[column.source], column.type) for column in self._scan.columns]
-        if self._options.missing_words or any(array is None for array in arrays):
-            return self.batch(file, Chunk(batch, first, 0))
-        return batch_of(arrow_schema(output_columns(self._scan)), arrays, batch.num_rows)
+                schemas.add(_decoded_fields(parquet, self._wanted))
+                rows += parquet.metadata.num_rows
+        fields = schemas.pop()
+        return None if schemas or fields is None else ParquetFiles(paths, pa.schema(fields), rows, self._ranges)
 
     def batch(self, file: SourceFile, chunk: Chunk) -> pa.RecordBatch:
         with in_file(file):
@@ -153,20 +118,19 @@ class FileScan:
         )
 
 
-def _as_it_is(array: pa.Array, data_type: DataType) -> pa.Array | None:
-    """A column of Parquet in flight, if nothing has to be converted. Texts refer to their dictionary."""
-    if (
-        data_type == TEXT
-        and pa.types.is_dictionary(array.type)
-        and array.type.value_type == pa.string()
-        and is_utf8(array.dictionary)
-    ):
-        words, places = array.dictionary, array.indices
-        if array.null_count:
-            words, places = pa.concat_arrays([words, pa.nulls(1, words.type)]), places.fill_null(len(words))
-        return selected_views(words.cast(pa.string_view()), places.to_numpy())
-    is_number = data_type.is_integer or data_type.kind in ("real", "double precision", "boolean")
-    return array if is_number and array.type == arrow_type(data_type) else None
+def _decoded_fields(parquet: Any, wanted: Sequence[str]) -> tuple[tuple[str, pa.DataType], ...] | None:
+    """Names and types for the engine; None if a column is not for it, or a row group is too large to be held whole."""
+    schema, metadata = parquet.schema_arrow, parquet.metadata
+    places = [
+        place for place, leaf in enumerate(parquet.schema) if leaf.path in wanted and leaf.physical_type != "INT96"
+    ]
+    if len(places) != len(wanted) or any(schema.names.count(name) != 1 for name in wanted):
+        return None
+    for group in map(metadata.row_group, range(metadata.num_row_groups)):
+        if sum(group.column(place).total_compressed_size for place in places) > limits.DECODED_ROW_GROUP_BYTES_MAX:
+            return None
+    fields = tuple((name, decoded_type(schema.field(name).type)) for name in wanted)
+    return None if any(kind is None for _, kind in fields) else fields
 
 
 def _array(parsed: ParsedBlock, column: ScanColumn) -> pa.Array:

@@ -92,7 +92,7 @@ def few_rows(
         cost, _ = _cost(relation, len(given.rows))
     else:
         cost, _ = _cost(relation, given.row_count)
-        if given.unread:
+        if given.unread or given.files:
             return None
         if _needs_rows(relation):
             cost = max(cost, given.row_count)

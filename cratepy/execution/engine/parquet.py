@@ -1,0 +1,72 @@
+"""Parquet files of this machine as an input that the engine decodes itself, on its own threads.
+
+The engine also leaves out row groups and pages by their statistics. Two kinds of column are hidden from that: floats, whose statistics
+say nothing of NaN, and times finer than milliseconds, for which the scan's own ranges stand in.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.execution.engine.expressions import opaque
+from cratepy.execution.engine.inputs import ParquetFiles
+from cratepy.model.relations import OutputColumn
+
+_SQL_TYPES: Final = {
+    pa.bool_(): "BOOLEAN", pa.int8(): "TINYINT", pa.int16(): "SMALLINT", pa.int32(): "INT", pa.int64(): "BIGINT",
+    pa.float32(): "REAL", pa.float64(): "DOUBLE", pa.date32(): "DATE", pa.string(): "TEXT",
+    pa.timestamp("ms"): "TIMESTAMP(3)", pa.timestamp("us"): "TIMESTAMP(6)", pa.timestamp("ns"): "TIMESTAMP(9)",
+}  # fmt: skip
+_TICKS_A_MILLISECOND: Final = {pa.timestamp("us"): 1_000, pa.timestamp("ns"): 1_000_000}
+
+
+def decoded_type(stored: pa.DataType) -> pa.DataType | None:
+    """What the engine is asked to make of a column of this type; None if its values have to be converted by us."""
+    plain = stored.value_type if pa.types.is_dictionary(stored) else stored
+    if pa.types.is_timestamp(plain):
+        plain = pa.timestamp(plain.unit)
+    elif pa.types.is_large_string(plain) or pa.types.is_string_view(plain):
+        plain = pa.string()
+    return plain if plain in _SQL_TYPES or pa.types.is_decimal128(plain) else None
+
+
+def register_parquet(session: Any, name: str, columns: tuple[OutputColumn, ...], files: ParquetFiles) -> None:
+    """The view ``name`` with the columns ``c<id>``."""
+    declared = ", ".join(f"{_quoted(field.name)} {_sql_type(field.type)}" for field in files.schema)
+    # In a URI no character is a wildcard or a quote.
+    places = ", ".join(f"'{Path(path).as_uri()}'" for path in files.paths)
+    session.sql(f"CREATE EXTERNAL TABLE {name}_files ({declared}) STORED AS PARQUET LOCATION ({places})")
+    shown = ", ".join(f"{_shown(field)} AS c{c.id}" for c, field in zip(columns, files.schema, strict=True))
+    where = " AND ".join(_time_bounds(files))
+    session.sql(f"CREATE VIEW {name} AS SELECT {shown} FROM {name}_files {where and f'WHERE {where}'}")
+
+
+def _sql_type(kind: pa.DataType) -> str:
+    return _SQL_TYPES.get(kind) or f"DECIMAL({kind.precision}, {kind.scale})"
+
+
+def _shown(field: pa.Field) -> str:
+    column = _quoted(field.name)
+    if field.type in _TICKS_A_MILLISECOND:
+        return opaque(f"CAST({column} AS TIMESTAMP(3))")
+    return opaque(column) if pa.types.is_floating(field.type) else column
+
+
+def _time_bounds(files: ParquetFiles) -> Iterator[str]:
+    """A millisecond wider than the ranges, so that it does not matter which way a time is rounded."""
+    for wanted in files.ranges:
+        kind = files.schema.field(wanted.source).type
+        for symbol, bound, margin in ((">", wanted.minimum, -1), ("<", wanted.maximum, 1)):
+            if kind in _TICKS_A_MILLISECOND and isinstance(bound, int):
+                ticks = (bound + margin) * _TICKS_A_MILLISECOND[kind]
+                if abs(ticks) < 2**63:
+                    unit = "Microsecond" if kind.unit == "us" else "Nanosecond"
+                    yield f"{_quoted(wanted.source)} {symbol} arrow_cast({ticks}, 'Timestamp({unit}, None)')"
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
