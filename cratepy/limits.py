@@ -741,6 +741,8 @@ EARLY_ROWS_MAX: Final = 1_000_000
 TOP_ROWS_MAX: Final = 10_000
 #: Keys of a join are a table of bytes if the greatest is no further from the least, else a sorted list.
 JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
+#: Values of all blocks of a column for which a condition or a key is computed instead of for the rows.
+DICTIONARY_VALUES_MAX: Final = 500_000
 #: Indexes of blocks that one scan builds: each takes milliseconds.
 INDEX_BUILDS_MAX: Final = 16
 #: Values of an IN that are looked up in such indexes.
@@ -748,6 +750,8 @@ INDEX_VALUES_MAX: Final = 16
 #: Fragments over more rows take turns: one at a time for so much of the engine's pool, and at least two.
 HEAVY_FRAGMENT_ROWS: Final = 4_000_000
 HEAVY_FRAGMENT_BYTES: Final = 256 * MIB
+#: The nice value of the engine's threads above the node's: beside another thread they get a tenth of a processor.
+ENGINE_NICENESS: Final = 10
 #: The least ``memory.limit``, and the least that ``memory.operation_limit`` counts as.
 NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
 OPERATION_MEMORY_BYTES_MIN: Final = 1 * MIB

@@ -49,6 +49,10 @@ class AccessPath(StrEnum):
     BLOCK_STATISTICS = "block_statistics"
     #: Selective comparisons with plain columns ask indexes of blocks.
     COLUMN_INDEX = "column_index"
+    #: Conditions are tested on the codes of dictionaries and frames, before rows are decoded.
+    CODE_FILTERS = "code_filters"
+    #: Texts are grouped by their codes.
+    CODE_GROUPS = "code_groups"
     #: Filters and ORDER BY with LIMIT choose their rows before the other columns are read.
     LATE_READING = "late_reading"
     #: The keys of a join's small side choose the rows that scans of the other side read.

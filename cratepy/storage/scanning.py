@@ -20,6 +20,7 @@ import pyarrow as pa
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.storage.blocks import ID, Layout
+from cratepy.storage.codes import Codes
 from cratepy.storage.columns import ColumnCache, live_rows, taken
 from cratepy.storage.core import ShardCore
 from cratepy.storage.merging import LiveSegment
@@ -57,13 +58,36 @@ class LiveBlock:
 
     def column(self, source: str, places: np.ndarray | None = None) -> pa.Array:
         """All values in flight, or those at these places."""
-        if places is not None and (cells := self.cells(source, places)) is not None:
-            return to_arrow(cells, self.layout.type_of(source))
+        if places is not None:
+            if (codes := self.codes(source)) is not None:
+                return codes.of_rows(places).decoded()
+            if (cells := self.cells(source, places)) is not None:
+                return to_arrow(cells, self.layout.type_of(source))
         try:
             whole = _column(self.live, self.index, self.selection, source, self.layout, self.cache, self.first)
         except SegmentDamaged as error:
             raise self.damaged(error) from error
         return whole if places is None else taken(whole, places)
+
+    def codes(self, source: str) -> Codes | None:
+        """Of the live rows; None if the column is not stored as codes."""
+        stored = self.stored
+        if not stored.has(source):
+            return None
+        key = (
+            self.live.segment.key,
+            source,
+            self.index,
+            0 if self.selection is None else self.live.generation,
+            "codes",
+        )
+        try:
+            found: Codes | None = self.cache.get(
+                key, lambda: stored.codes(source, self.layout.type_of(source), self.selection)
+            )
+        except SegmentDamaged as error:
+            raise self.damaged(error) from error
+        return found
 
     def batch(self, sources: Sequence[str], places: np.ndarray | None = None) -> pa.RecordBatch:
         columns = [self.column(source, places) for source in sources]

@@ -16,11 +16,12 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ShardFailed
-from cratepy.model.arrow import arrow_type
+from cratepy.model.arrow import arrow_type, stored_type
 from cratepy.model.types import BIGINT, BYTE, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, DataType
 from cratepy.model.utf8 import holds_text, is_utf8, mended
 from cratepy.records import dataclass
 from cratepy.storage.cells import CellReader, as_type, cell_reader
+from cratepy.storage.codes import Codes, codes_of, has_codes
 from cratepy.storage.columns import ColumnCache, selected_views
 from cratepy.storage.decoding import decode, decode_views, piece_reader
 from cratepy.storage.encoding import Encoding, Piece
@@ -31,6 +32,7 @@ ZSTD: Final = pa.Codec("zstd", compression_level=3)
 #: What an entry of the cache costs beside its buffers.
 _ENTRY_BYTES: Final = 512
 _READER_BYTES: Final = 2_048
+_VIEW_BYTES: Final = 16
 #: SQL types to read the key column as that ``_id`` is the text of.
 _KEY_TYPES: Final[dict[pa.DataType, DataType]] = {
     pa.int8(): BYTE,
@@ -154,6 +156,17 @@ class StoredBlock:
         if array.type != target:
             array, is_map = as_type(array, target), False
         return array, _ENTRY_BYTES + (0 if is_map else array.get_total_buffer_size())
+
+    def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
+        """The codes of a column (of the rows ``live``) if it is stored as such, and the bytes they may hold beside the map."""
+        place = self._columns.places[source]
+        piece, at_rest = self._piece(place), self.schema.field(place).type
+        if not has_codes(piece, at_rest) or at_rest != stored_type(data_type) or not self._is_sound(place):
+            return None, _ENTRY_BYTES
+        codes = codes_of(piece, self._bytes(piece), self.row_count, at_rest)
+        codes = codes if live is None else codes.of_rows(live)
+        made = codes.numbers.nbytes if codes.numbers.flags.owndata else 0
+        return codes, made + piece.raw_size + _VIEW_BYTES * piece.count + _ENTRY_BYTES
 
     def _followed(self, place: int) -> Piece:
         """The piece that holds the characters: of the key column if this is the same text."""

@@ -18,6 +18,14 @@ SETUP = (
     "CREATE TABLE kinds (k int PRIMARY KEY, far bigint, name text)",
     "INSERT INTO kinds SELECT n, (n % 500) * 18000000000000000, 'kind ' || n % 700 FROM generate_series(-200::bigint, 5200::bigint) g(n)",
     "DELETE FROM facts WHERE id % 97 = 0",
+    "CREATE TABLE logs (id int, agent text, level text, status smallint, day date, price double precision) /*CLUSTERED INTO 2 SHARDS*/",
+    *(
+        f"""INSERT INTO logs SELECT n, nullif('a browser with a long name ' || n * 7 % 301, 'a browser with a long name 3'), 'level ' || n % 23,
+        (n % 256 - 100)::smallint, CASE WHEN n % 50 > 0 OR n < 100000 THEN ('2024-0' || n % 9 + 1 || '-11')::date END, (n % 11 - 2) / 4.0
+        FROM generate_series({first}, {last}) g(n)"""
+        for first, last in ((1, 300_000), (300_001, 300_040))
+    ),
+    "DELETE FROM logs WHERE id % 1000 = 1",
 )
 GROUPED = "(SELECT {0}, count(*) AS n FROM facts GROUP BY {0})"
 FEW = "(SELECT * FROM kinds WHERE name IN ('kind 0', 'kind 7', 'kind -3'))"
@@ -54,6 +62,32 @@ QUERIES = [
     "SELECT count(*), max(x) FROM facts WHERE now() < '2000-01-01'::timestamptz",
     "SELECT id FROM facts WHERE k NOT IN (k) GROUP BY id",
     "SELECT id FROM facts WHERE k <> k",
+    *(
+        f"SELECT count(*), sum(id), min(agent), max(status), count(day), sum(price) FROM logs WHERE {one}"
+        for one in (
+            "agent LIKE '%name 1_'",
+            "agent IS NULL AND upper(level) <> 'LEVEL 1'",
+            "coalesce(agent, 'none') IN ('none', 'a browser with a long name 300')",
+            "status IN (-100, 155, 0, 2, 4, 6, 8, 10, 12, 14, 16) AND id > status",
+            "abs(status) > 150 AND level >= 'level 2'",
+            "price BETWEEN 0 AND 0.25 AND price <> 0.25 AND id < 200000",
+            "day < '2024-02-11' AND level LIKE '%1'",
+            "day IS NULL AND NOT level LIKE '%1%'",
+            "CASE WHEN id > 0 THEN true ELSE 1 / status > 0 END AND level LIKE '%22'",
+            "status <> 0 AND 1000 % status = 1 AND level LIKE '%22'",
+            "level LIKE 'none%'",
+        )
+    ),
+    "SELECT count(*) FROM logs WHERE level LIKE '%22'",
+    "SELECT agent, count(*), max(agent) FROM logs WHERE id > status GROUP BY 1",
+    "SELECT right(agent, 1), length(level), status % 2, sum(id) FROM logs WHERE level LIKE '%1' GROUP BY 1, 2, 3",
+    "SELECT 'code ' || status % 7, count(DISTINCT agent) FROM logs GROUP BY 1",
+    "SELECT DISTINCT agent, upper(agent) FROM logs",
+    "SELECT agent FROM logs WHERE level LIKE '%22' AND status = 5 UNION ALL SELECT level FROM logs WHERE agent LIKE '%300' AND status = 5",
+    *(
+        f"SELECT count(*), sum(n) FROM (SELECT nullif('a browser with a long name ' || k, 'a browser with a long name 2') AS agent FROM kinds WHERE k < 9) d {kind} JOIN (SELECT agent, count(*) AS n FROM logs GROUP BY 1) g USING (agent)"
+        for kind in ("INNER", "LEFT", "RIGHT")
+    ),
     "SELECT split_part(name, ' ', 2), count(*) FROM facts JOIN kinds USING (k) GROUP BY 1",
 ]
 MANY_GROUPS = "SELECT count(*), max(n) FROM (SELECT id, s, count(*) AS n FROM facts GROUP BY 1, 2) g"
@@ -65,7 +99,7 @@ def node(tmp_path_factory):
         (node,) = cluster.nodes
         for statement in SETUP:
             node.sql(re.sub(r"/\*|\*/", "", statement))
-            node.sql("REFRESH TABLE facts")
+            node.sql("REFRESH TABLE " + ("logs" if "logs" in statement else "facts"))
         node.sql("REFRESH TABLE kinds")
         for _ in polls(10):
             if "rows=5401" in str(node.sql("EXPLAIN (COSTS true) SELECT * FROM kinds")):
@@ -105,6 +139,7 @@ def test_all_ways_give_the_same(session, duck, sql):
     ("path", "sql"),
     [
         ("column_index", "SELECT * FROM facts WHERE k = 44"),
+        ("code_filters", "SELECT sum(id) FROM logs WHERE agent LIKE '%name 1_'"),
         ("late_reading", "SELECT * FROM facts ORDER BY x LIMIT 5"),
         ("join_filters", f"SELECT n FROM {FEW} d JOIN {GROUPED.format('k')} f USING (k)"),
     ],
@@ -113,6 +148,19 @@ def test_a_path_reads_less(session, path, sql):
     assert any(figure(session, sql, "read") < ROWS / 20 for _ in range(8))
     session.execute(f"SET closed_access_paths = '{path}'")
     assert figure(session, sql, "read") > ROWS / 2
+
+
+def test_a_function_of_a_key_is_computed_once_for_each_value(session):
+    sql = "SELECT right(agent, 2), count(*) FROM logs GROUP BY 1"
+    assert "HashJoin" in session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
+    session.execute("SET closed_access_paths = 'code_groups'")
+    assert "HashJoin" not in session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
+
+
+def test_a_value_that_fails_a_condition_or_a_key_still_fails_the_statement(session):
+    for sql in ("SELECT count(*) FROM logs WHERE 1 / status > 0", "SELECT 'x' || 1 / status FROM logs GROUP BY 1"):
+        with pytest.raises(psycopg.Error, match="by zero"):
+            session.execute(sql)
 
 
 def test_index_off_gets_none(session):

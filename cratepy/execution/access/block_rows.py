@@ -14,6 +14,7 @@ from cratepy.model.arrow import arrow_schema, from_arrow, to_arrow
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Scan, ScanColumn, output_columns
 from cratepy.records import dataclass
+from cratepy.storage.codes import Codes
 from cratepy.storage.column_index import IndexSearch
 from cratepy.storage.encoding import Piece
 from cratepy.storage.operations import ColumnRange
@@ -63,6 +64,13 @@ class BlockRows:
         first = self.number << PLACE_BITS
         return pa.array(np.arange(first, first + self.row_count))
 
+    def codes(self, source: str) -> Codes | None:
+        codes = self.block.codes(source)
+        return codes if codes is None or self.places is None else codes.of_rows(self.places)
+
+    def with_columns(self, columns: tuple[ScanColumn, ...], schema: pa.Schema) -> BlockRows:
+        return BlockRows(self.block, columns, schema, self.number, self.places)
+
     def values(self, column: ScanColumn) -> list[Any]:
         cells = None if self.places is None else self.block.cells(column.source, self.places)
         return from_arrow(self.column(column.source), column.type) if cells is None else cells
@@ -79,8 +87,12 @@ class BlockRows:
         return self.block.live.segment.may_match(self.block.index, (wanted,))
 
 
+def row_count(parts: Sequence[BlockRows]) -> int:
+    return sum(part.row_count for part in parts)
+
+
 def read_all(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
-    rows = sum(part.row_count for part in parts)
+    rows = row_count(parts)
     if len(parts) < 2 or rows > CELL_ROWS_MAX or any(part.places is None for part in parts):
         return [part.read() for part in parts]
     arrays = [to_arrow([value for part in parts for value in part.values(c)], c.type) for c in parts[0].columns]

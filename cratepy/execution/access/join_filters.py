@@ -1,4 +1,4 @@
-"""The keys of one side of a join as a filter of the scans below its other side. Keys are whole numbers.
+"""The keys of one side of a join as a filter of the scans below its other side. Keys are whole numbers, or texts with a dictionary.
 
 A filter may leave rows that find no partner, since the join still runs. It passes only operators whose other rows stay the same
 when those with some values of the key are taken away beneath them.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -15,9 +16,23 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.access.block_rows import BlockRows
+from cratepy.execution.access.code_filters import Test, by_codes
+from cratepy.execution.access.dictionaries import scan_dictionary
 from cratepy.functions.failing import may_fail
+from cratepy.model import compute as pc
 from cratepy.model.expressions import Call, Cast, Column, Expression, conjuncts
-from cratepy.model.relations import Aggregation, ExchangeInput, Filter, Join, Project, Relation, Sort, output_columns
+from cratepy.model.relations import (
+    Aggregation,
+    ExchangeInput,
+    Filter,
+    Join,
+    Project,
+    Relation,
+    ScanColumn,
+    Sort,
+    output_columns,
+)
+from cratepy.model.types import TEXT
 from cratepy.storage.operations import ColumnRange
 
 #: Kinds of join that give nothing for a row of their left (right) side that has no partner.
@@ -43,7 +58,7 @@ def _below(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
         case Filter() | Sort():
             yield from _below(relation.child, ids)
         case Project(items=items) | Aggregation(keys=items):
-            passed = [_integer_column(item.expression) for item in items if item.id in ids]
+            passed = [_key_column(item.expression) for item in items if item.id in ids]
             yield from _below(relation.child, {one for one in passed if one is not None})
         case Join(kind=kind, left=left, right=right) if kind in _DROPS_RIGHT:
             # Without its partner a row of an outer join would stay, with NULLs.
@@ -56,29 +71,46 @@ def _below(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
 def _equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple[int, int]]:
     for part in conjuncts(join.condition):
         if isinstance(part, Call) and part.function == "op_=":
-            for first, second in itertools.permutations(map(_integer_column, part.arguments)):
+            for first, second in itertools.permutations(map(_key_column, part.arguments)):
                 if first in _ids(one) and second in _ids(other):
                     yield first, second
 
 
-def _integer_column(expression: Expression) -> int | None:
+def _key_column(expression: Expression) -> int | None:
     if (
         isinstance(expression, Cast)
         and expression.type.is_integer
+        and expression.argument.type.is_integer
         and not expression.is_try
         and not may_fail(expression)
     ):
         expression = expression.argument
-    return expression.id if isinstance(expression, Column) and expression.type.is_integer else None
+    return (
+        expression.id
+        if isinstance(expression, Column) and (expression.type.is_integer or expression.type == TEXT)
+        else None
+    )
 
 
 def _ids(relation: Relation) -> set[int]:
     return {column.id for column in output_columns(relation)}
 
 
-class KeyFilter:
-    """For worker threads, several at a time."""
+def partner_test(
+    keys: Sequence[pa.Array], parts: Sequence[BlockRows], column: ScanColumn, *, is_forced: bool
+) -> Test | None:
+    """Which rows of the parts have one of the keys; None if that cannot be told quickly."""
+    if column.type != TEXT:
+        return partial(_IntegerKeys(keys).found_in, parts, column.source)
+    dictionary = scan_dictionary(parts, column.source, is_forced=is_forced)
+    if dictionary is None:
+        return None
+    texts = pa.chunked_array([array.cast(pa.large_string()) for array in keys], pa.large_string())
+    found = pc.is_in(dictionary.values.cast(pa.large_string()), texts, skip_nulls=True)
+    return partial(by_codes, dictionary, found.to_numpy(zero_copy_only=False))
 
+
+class _IntegerKeys:
     def __init__(self, keys: Sequence[pa.Array]) -> None:
         self._keys = np.concatenate([np.empty(0, np.int64), *(array.drop_null().to_numpy() for array in keys)])
         self._bounds = (int(self._keys.min()), int(self._keys.max())) if len(self._keys) else (0, 0)
@@ -92,13 +124,12 @@ class KeyFilter:
         else:
             self._keys.sort()
 
-    def applied(self, part: BlockRows, source: str) -> BlockRows:
+    def found_in(self, parts: Sequence[BlockRows], source: str, place: int) -> np.ndarray:
+        part = parts[place]
         if not len(self._keys) or not part.may_match(ColumnRange(source, *self._bounds)):
-            return part.only(np.empty(0, np.uint16))
+            return np.zeros(part.row_count, bool)
         column = part.column(source)
         values = (column.fill_null(0) if column.null_count else column).to_numpy().astype(np.int64, copy=False)
         if self._table is None:
-            found = self._keys.take(self._keys.searchsorted(values), mode="clip") == values
-        else:
-            found = self._table.take(values - self._first if self._first else values, mode="clip")
-        return part.only(found.nonzero()[0])
+            return self._keys.take(self._keys.searchsorted(values), mode="clip") == values
+        return self._table.take(values - self._first if self._first else values, mode="clip")

@@ -68,8 +68,8 @@ class BatchBuffer:
         return self._batches
 
     async def as_input(self, columns: tuple[OutputColumn, ...]) -> FragmentInput:
-        """The same for the engine."""
-        return FragmentInput(columns, [await self.batches()], is_spilled=self.file_bytes > 0)
+        """The same for the engine. It copies those buffers of a mapped batch that are not aligned, so it gets one at a time."""
+        return FragmentInput(columns, [await self.batches()], is_streamed=self.file_bytes > 0)
 
     def close(self) -> None:
         """Let go of memory and file; batches given out stay readable."""

@@ -63,6 +63,9 @@ _PYTHON_ROWS_MAX: Final = 256
 _BATCH_ROWS: Final = 8_192
 #: Fewer batches wake threads less often, and each of a streamed input takes the interpreter's lock.
 _LONG_BATCH_ROWS: Final = 32_768
+#: Partitions for each thread of a fragment with a join. The task that has built a hash table wakes those that wait for it, and the last of
+#: them waits for the same thread (tokio's LIFO slot, which no other may steal from). With one each, a thread would idle.
+_JOIN_PARTITIONS: Final = 2
 #: What spills holds many batches at once, so with a small pool they have to be short.
 _POOL_BYTES_A_ROW: Final = 16 * limits.KIB
 _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
@@ -278,7 +281,7 @@ class Engine:
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)
         sql = Renderer(text, guard, gathers_sides=way is Way.MERGING).sql(flat)
         series_check = guard.number_check() if any(isinstance(one, Series) for one in inputs) else ""
-        partitions = self._partitions if way is Way.PARALLEL else 1
+        partitions = self._partitions * (_JOIN_PARTITIONS if _has_join(flat) else 1) if way is Way.PARALLEL else 1
         batch_rows = min(guard.batch_rows, _BATCH_ROWS_OF.get(way, _BATCH_ROWS))
         if (
             way is Way.PARALLEL
@@ -299,6 +302,9 @@ class Engine:
             _has_union(flat),
             has_small_builds=is_chosen and all(min(rows) <= _SHARED_BUILD_ROWS_MAX for rows in sides if rows),
             has_chosen_sides=is_chosen,
+            has_long_probes=is_chosen
+            and memory_bytes >= limits.ENGINE_MEMORY_BYTES
+            and any(one.row_count > _SHARED_BUILD_ROWS_MAX for one in inputs),
             memory_bytes=memory_bytes if memory_bytes < self._memory_bytes else 0,
         )
         room = self.held_bytes_max(context) if is_open(AccessPath.WHOLE_SCANS, context.settings) else -1
@@ -314,7 +320,7 @@ class Engine:
             elif one.files:
                 register_parquet(session, f"i{number}", one.columns, one.files)
                 is_reusable = False
-            elif (one.unread and unread_bytes(one) > room) or ((way is Way.MERGING or one.is_spilled) and one.columns):
+            elif (one.unread and unread_bytes(one) > room) or ((way is Way.MERGING or one.is_streamed) and one.columns):
                 from cratepy.execution.engine.streamed import register_streamed
 
                 may_spill = way is not Way.PARALLEL

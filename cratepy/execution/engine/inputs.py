@@ -79,8 +79,8 @@ class FragmentInput:
     #: Instead of the batches.
     unread: Sequence[Unread] = ()
     files: ParquetFiles | None = None
-    #: Some batches lie in a mapped file. The engine copies those of their buffers that are not aligned, so it is given one at a time.
-    is_spilled: bool = False
+    #: The engine is to take one batch at a time, on its own threads, however few they are.
+    is_streamed: bool = False
 
     @property
     def row_count(self) -> int:

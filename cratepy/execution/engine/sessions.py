@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import functools
+import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -47,6 +50,8 @@ class SessionKind:
     #: The built sides of all joins are so small that one thread builds each for all.
     has_small_builds: bool = False
     has_chosen_sides: bool = False
+    #: So many rows look for partners that a large, nearly empty array of keys pays.
+    has_long_probes: bool = False
     #: Of a statement with a pool of its own; else 0.
     memory_bytes: int = 0
 
@@ -67,6 +72,7 @@ class Sessions:
 
         with contextlib.suppress(KeyError, IndexError):
             return self._idle[kind].pop()
+        _start_threads()
         options = _options(kind, kind.memory_bytes or self._memory_bytes)
         config = SessionConfig({f"datafusion.{name}": _text(value) for name, value in options.items()})
         session = SessionContext(config, self._environment(kind))
@@ -105,9 +111,11 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
         "optimizer.repartition_joins": not kind.has_small_builds,
         # Whole numbers find their partners in an array instead of a hash table, also if they are sparse.
         "execution.perfect_hash_join_min_key_density": 0.02 if kind.has_small_builds else 0.15,
-        "execution.perfect_hash_join_small_build_threshold": 262_144 if kind.has_small_builds else 1_024,
+        "execution.perfect_hash_join_small_build_threshold": _array_keys(kind),
         # They reach only scans of files, and take time to make.
         "optimizer.enable_join_dynamic_filter_pushdown": False,
+        # Grouping within each partition first is given up sooner: at 0.8 tables of a million groups were filled twice.
+        "execution.skip_partial_aggregation_probe_ratio_threshold": 0.3,
         "execution.collect_statistics": False,
         "execution.sort_spill_reservation_bytes": min(10 * limits.MIB, memory_bytes // 32),
         # Sorting the branches of a union each for itself fails at planning if a key is constant in one of them.
@@ -125,6 +133,28 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
         )
         options |= {f"optimizer.{name}": False for name in spread}
     return options
+
+
+def _array_keys(kind: SessionKind) -> int:
+    """How far apart the least and the greatest key of a join may be for an array, at four bytes each, however few there are."""
+    return (8_388_608 if kind.has_long_probes else 262_144) if kind.has_small_builds else 1_024
+
+
+@functools.cache
+def _start_threads() -> None:
+    """Start the engine's threads with a lower priority, so that small statements and writes go first.
+
+    It starts them at its first use, and on Linux a thread has the nice value of the one that made it (setpriority(2), clone(2)).
+    """
+
+    def first_use() -> None:
+        from datafusion import SessionContext
+
+        os.nice(limits.ENGINE_NICENESS)
+        SessionContext().sql("SELECT 1")
+
+    with ThreadPoolExecutor(1) as own_thread:
+        own_thread.submit(first_use).result()
 
 
 def _text(value: object) -> str:

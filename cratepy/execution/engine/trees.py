@@ -53,6 +53,12 @@ def largest_id(relation: Relation) -> int:
     return max((column.id for node in nodes(relation) for column in output_columns(node)), default=0)
 
 
+def named_columns(relation: Relation) -> set[int]:
+    """The ids that expressions of the tree name."""
+    expressions = (one for node in nodes(relation) for one in expressions_of(node))
+    return {part.id for one in expressions for part in subexpressions(one) if isinstance(part, Column)}
+
+
 def expressions_of(relation: Relation) -> Iterator[Expression]:
     """The expressions of one operator."""
     match relation:

@@ -1,0 +1,153 @@
+"""Tests the filter of a scan on the codes of its blocks, before anything is decoded.
+
+Conditions on a column with few values are decided by the engine, once for each value of the scan's dictionary, so they mean what they mean
+there and need not be tested again. Of other numbers only the ranges of :mod:`pruning` are tested, and their conditions stay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.execution.access.block_rows import BlockRows
+from cratepy.execution.access.dictionaries import ScanDictionary, scan_dictionary
+from cratepy.execution.access.early_steps import EarlySteps, only_column, tried
+from cratepy.execution.engine.trees import conjunction
+from cratepy.functions.evaluate import has_columns, subexpressions
+from cratepy.model.arrow import MS_PER_DAY
+from cratepy.model.expressions import Call, Column, Expression, InList, Literal, conjuncts
+from cratepy.model.relations import ExchangeInput, Filter, Relation
+from cratepy.model.types import DataType
+from cratepy.storage.encoding import is_fixed
+from cratepy.storage.operations import ColumnRange
+
+#: Codes that pass are compared with so many intervals at most; comparing is twenty times as fast as looking up.
+_INTERVALS_MAX: Final = 8
+#: Over columns that fit the cache the engine tests simple conditions faster than rows are picked here: it has all threads.
+_WEIGHT_MIN: Final = 5
+_COMPARISON_WEIGHTS: Final = {"text": 3, "real": 2, "double precision": 2}
+_COMPARISONS: Final = frozenset(f"op_{symbol}" for symbol in ("=", "<>", "<", "<=", ">", ">="))
+_CONNECTIVES: Final = frozenset({"op_and", "op_or", "op_not", "op_isnull"})
+
+#: For the number of a part which of its rows pass; None: all.
+Test = Callable[[int], np.ndarray | None]
+
+
+async def filtered_by_codes(step: Filter, ranges: Sequence[ColumnRange], steps: EarlySteps) -> Relation:
+    """The filter over fewer rows and without what was decided, if that pays. Its child is a leaf."""
+    leaf = step.child
+    assert isinstance(leaf, ExchangeInput)
+    parts, conditions = steps.parts(leaf.phase), conjuncts(step.predicate)
+    by_column = _by_column(conditions, steps)
+    is_costly = sum(_weight(one) for own in by_column.values() for one in own) >= _WEIGHT_MIN
+    if not (is_costly or steps.is_forced or steps.is_large(leaf.phase)):
+        return step
+    tests: list[Test] = []
+    sources = {column.id: column.source for column in parts[0].columns}
+    for column, own in by_column.items():
+        source = sources[column.id]
+        dictionary = await steps.workers.compute(partial(scan_dictionary, parts, source, is_forced=steps.is_forced))
+        if dictionary and (passing := await steps.of_values(conjunction(own), column, dictionary.values)) is not None:
+            tests.append(partial(by_codes, dictionary, passing.fill_null(False).to_numpy(zero_copy_only=False)))
+            conditions = [one for one in conditions if not any(one is other for other in own)]
+            ranges = [one for one in ranges if one.source != source]
+    tests += [partial(_by_range, parts, one) for one in ranges if (one.minimum, one.maximum) != (None, None)]
+    if not tests or not await keep_passing(leaf.phase, tests, steps):
+        return step
+    return Filter(leaf, conjunction(conditions)) if conditions else leaf
+
+
+async def keep_passing(number: int, tests: Sequence[Test], steps: EarlySteps) -> bool:
+    """Leave those rows of an input that pass all tests, if some blocks show that this pays."""
+    parts = steps.parts(number)
+
+    def passing(place: int) -> BlockRows:
+        flags = None
+        for test in tests:
+            if (more := test(place)) is not None:
+                flags = more if flags is None else np.logical_and(flags, more, out=flags)
+        return parts[place] if flags is None else parts[place].only(flags.nonzero()[0])
+
+    if not steps.pays(await steps.each(passing, tried(range(len(parts)))), tried(parts)):
+        return False
+    steps.keep(number, await steps.each(passing, range(len(parts))))
+    return True
+
+
+def has_dictionary(kind: DataType) -> bool:
+    """Whether columns of the type may be stored as codes."""
+    return kind.is_integer or kind.is_timestamp or kind.kind in ("text", "date", "real", "double precision")
+
+
+def by_codes(dictionary: ScanDictionary, passing: np.ndarray, part: int) -> np.ndarray | None:
+    """A test; ``passing`` has a flag for each value of the dictionary."""
+    table, numbers = dictionary.looked_up(passing, part), dictionary.codes[part].numbers
+    intervals = list(islice(_intervals(table.tobytes()), _INTERVALS_MAX + 1))
+    if intervals == [(0, len(table))]:
+        return None
+    if len(intervals) > _INTERVALS_MAX:
+        return table.take(numbers)
+    flags = None
+    for start, end in intervals:
+        inside = numbers == start if end == start + 1 else numbers - numbers.dtype.type(start) <= end - start - 1
+        flags = inside if flags is None else np.logical_or(flags, inside, out=flags)
+    return np.zeros(len(numbers), bool) if flags is None else flags
+
+
+def _intervals(flags: bytes) -> Iterator[tuple[int, int]]:
+    """Start and end of each run of true."""
+    end, flags = 0, flags + b"\0"
+    while (start := flags.find(1, end)) >= 0:
+        end = flags.find(0, start)
+        yield start, end
+
+
+def _weight(condition: Expression) -> int:
+    """About the nanoseconds that the engine takes for a row beyond those of comparing integers."""
+    total = 0
+    for part in subexpressions(condition):
+        if not isinstance(part, Call | InList) or not has_columns(part):
+            continue
+        if isinstance(part, Call) and part.function in _COMPARISONS:
+            is_empty = any(isinstance(one, Literal) and one.value == "" for one in part.arguments)
+            total += 0 if is_empty else _COMPARISON_WEIGHTS.get(part.arguments[0].type.kind, 0)
+        elif not isinstance(part, Call) or part.function not in _CONNECTIVES:
+            total += _WEIGHT_MIN
+    return total
+
+
+def _by_column(conditions: Sequence[Expression], steps: EarlySteps) -> dict[Column, list[Expression]]:
+    found: dict[int, tuple[Column, list[Expression]]] = {}
+    for condition in conditions:
+        column = only_column(condition)
+        if column is not None and has_dictionary(column.type) and steps.is_repeatable(condition):
+            found.setdefault(column.id, (column, []))[1].append(condition)
+    return dict(found.values())
+
+
+def _by_range(parts: Sequence[BlockRows], wanted: ColumnRange, place: int) -> np.ndarray | None:
+    """A test that NULLs may pass. A block without bounds has NaN, which compares in another way here."""
+    known = parts[place].statistics(wanted.source)
+    if known is None or not isinstance(known.minimum, int | float) or not isinstance(known.maximum, int | float):
+        return None
+    low = wanted.minimum if isinstance(wanted.minimum, int | float) and wanted.minimum > known.minimum else None
+    high = wanted.maximum if isinstance(wanted.maximum, int | float) and wanted.maximum < known.maximum else None
+    if (low is None and high is None) or not is_fixed((column := parts[place].column(wanted.source)).type):
+        return None
+    width, is_float = column.type.byte_width, pa.types.is_floating(column.type)
+    values = np.frombuffer(
+        column.buffers()[1], f"{'f' if is_float else 'i'}{width}", len(column), column.offset * width
+    )
+
+    def bound(value: float) -> float:
+        return value / MS_PER_DAY if pa.types.is_date32(column.type) else np.float64(value) if is_float else value
+
+    if low is None or high is None:
+        flags: np.ndarray = values <= bound(high) if high is not None else values >= bound(low or 0)
+        return flags
+    return (values >= bound(low)) & (values <= bound(high))

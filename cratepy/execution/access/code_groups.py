@@ -1,0 +1,141 @@
+"""Groups a scan by the codes of its texts instead of the texts.
+
+::
+
+    GROUP BY lower(agent)    becomes    (GROUP BY code) JOIN (code, lower(value) of the scan's dictionary)
+
+A key's function is computed once for each value, and the engine hashes four bytes a row. Texts so short that they lie within their views
+are hashed as fast as their codes are looked up, and are left alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.execution.access.block_rows import BlockRows
+from cratepy.execution.access.code_filters import has_dictionary
+from cratepy.execution.access.dictionaries import ScanDictionary, distinct_values, scan_dictionary
+from cratepy.execution.access.early_steps import EarlySteps, only_column
+from cratepy.execution.batches import batch_bytes, batch_of
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.trees import column_of, named_columns, passing
+from cratepy.model.arrow import arrow_schema
+from cratepy.model.expressions import Call, Column
+from cratepy.model.relations import (
+    Aggregation,
+    ExchangeInput,
+    Filter,
+    Item,
+    Join,
+    OutputColumn,
+    Project,
+    Relation,
+    output_columns,
+)
+from cratepy.model.types import BOOLEAN, INTEGER, TEXT
+from cratepy.records import dataclass
+
+#: Bytes of a view; a text that is not within it adds its own.
+_VIEW_BYTES: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class _CodedKey:
+    key: Item
+    #: The column of the scan that stands for it.
+    code: OutputColumn
+    dictionary: ScanDictionary
+    #: The different values of the key, and which of them each value of the dictionary gives.
+    values: pa.Array
+    groups: np.ndarray
+
+
+@dataclass(frozen=True, slots=True)
+class _CodedRows:
+    """The rows of a block with the codes of keys behind their columns."""
+
+    rows: BlockRows
+    place: int
+    keys: Sequence[_CodedKey]
+    schema: pa.Schema
+
+    @property
+    def row_count(self) -> int:
+        return self.rows.row_count
+
+    def memory_bytes(self) -> int:
+        return self.rows.memory_bytes() + 4 * len(self.keys) * self.row_count
+
+    def read(self) -> pa.RecordBatch:
+        tables = (
+            (key.dictionary.looked_up(key.groups, self.place), key.dictionary.codes[self.place]) for key in self.keys
+        )
+        codes = [pa.array(table.take(codes.numbers)) for table, codes in tables]
+        return batch_of(self.schema, [*self.rows.read().columns, *codes], self.row_count)
+
+
+async def grouped_by_codes(step: Aggregation, leaf: ExchangeInput, steps: EarlySteps) -> Relation:
+    """The same groups. The aggregation stands right above the leaf, or above its filter."""
+    parts = steps.parts(leaf.phase)
+    keys = [one for key in step.keys if (one := await _coded(key, parts, steps))]
+    if not keys:
+        return step
+    inner = {one.key.id: Item(steps.new_id(), one.key.name, column_of(one.code)) for one in keys}
+    grouped = msgspec.structs.replace(step, keys=tuple(inner.get(key.id, key) for key in step.keys))
+    named = named_columns(grouped)
+    kept = tuple(column for column in parts[0].columns if column.id in named)
+    plain = tuple(column for column in leaf.columns if column.id in named)
+    columns = (*plain, *(one.code for one in keys))
+    schemas = arrow_schema(plain), arrow_schema(columns)
+    coded = [
+        _CodedRows(part.with_columns(kept, schemas[0]), place, keys, schemas[1]) for place, part in enumerate(parts)
+    ]
+    source: Relation = steps.leaf(FragmentInput(columns, [], coded, is_streamed=True))
+    found: Relation = msgspec.structs.replace(
+        grouped, child=Filter(source, step.child.predicate) if isinstance(step.child, Filter) else source
+    )
+    for one in keys:
+        found = _with_values(found, inner[one.key.id], one, steps)
+    return Project(found, passing(output_columns(step)))
+
+
+async def _coded(key: Item, parts: Sequence[BlockRows], steps: EarlySteps) -> _CodedKey | None:
+    column, kind = only_column(key.expression), key.expression.type
+    if column is None or TEXT not in (column.type, kind) or not has_dictionary(column.type):
+        return None
+    if not (kind == TEXT or kind.is_integer or kind.is_timestamp) or not steps.is_repeatable(key.expression):
+        return None
+    source = next(one.source for one in parts[0].columns if one.id == column.id)
+    dictionary = await steps.workers.compute(partial(_paying_dictionary, parts, source, key, is_forced=steps.is_forced))
+    if dictionary is None:
+        return None
+    values = dictionary.values
+    groups: np.ndarray = np.arange(len(values), dtype=np.int32)
+    if not isinstance(key.expression, Column):
+        if (computed := await steps.of_values(key.expression, column, values)) is None:
+            return None
+        values, groups = await steps.workers.compute(distinct_values, computed)
+    return _CodedKey(key, OutputColumn(steps.new_id(), key.name, INTEGER), dictionary, values, groups)
+
+
+def _paying_dictionary(parts: Sequence[BlockRows], source: str, key: Item, *, is_forced: bool) -> ScanDictionary | None:
+    if isinstance(key.expression, Column) and not is_forced:
+        codes = max(parts, key=lambda part: part.row_count).block.codes(source)
+        if codes is None or batch_bytes(pa.record_batch([codes.dictionary], [""])) < 2 * _VIEW_BYTES * codes.count:
+            return None
+    return scan_dictionary(parts, source, is_forced=is_forced)
+
+
+def _with_values(groups: Relation, code: Item, key: _CodedKey, steps: EarlySteps) -> Relation:
+    count = len(key.values)
+    columns = OutputColumn(steps.new_id(), "", INTEGER), OutputColumn(key.key.id, key.key.name, key.key.expression.type)
+    batch = batch_of(arrow_schema(columns), [pa.array(np.arange(count, dtype=np.int32)), key.values], count)
+    equal = Call("op_=", (Column(code.id, code.name, INTEGER), column_of(columns[0])), BOOLEAN)
+    values = steps.leaf(FragmentInput(columns, [[batch]]))
+    return Join("inner", groups, values, equal, likely_rows=(count + 1, count), follows_key=True)

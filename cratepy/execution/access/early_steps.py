@@ -1,0 +1,159 @@
+"""What the steps before a fragment work with: its inputs by number, the engine for small fragments of their own, and threads for blocks."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeVar
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.access.block_rows import CELL_ROWS_MAX, BlockRows, read_all, row_count, takes_all_ways
+from cratepy.execution.batches import batch_bytes, batch_of, batch_of_rows
+from cratepy.execution.cpu import Workers
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.inputs import FragmentInput, Unread, unread_bytes
+from cratepy.execution.engine.trees import nodes
+from cratepy.execution.running import run
+from cratepy.functions.evaluate import has_effect, is_volatile, subexpressions
+from cratepy.model.arrow import arrow_schema
+from cratepy.model.expressions import Column, Expression
+from cratepy.model.plan import StatementContext
+from cratepy.model.relations import ExchangeInput, Item, OutputColumn, Project, Relation, output_columns
+from cratepy.model.types import INTEGER
+from cratepy.storage.columns import taken
+
+_T = TypeVar("_T")
+
+#: Choosing rows pays if it leaves at most this share of them.
+_SHARE_MAX: Final = 0.3
+#: Blocks that are tried to see what share is left.
+_TRIED: Final = 3
+#: Blocks that a worker thread takes in one go: other statements wait for it.
+_BLOCKS_AT_ONCE: Final = 16
+#: Batches with fewer rows on average are put together: the engine takes as long for a batch as for some thousand rows.
+_SHORT_BATCH_ROWS: Final = 8_192
+
+
+class EarlySteps:
+    """Of one fragment. Its leaves are ExchangeInputs whose ``phase`` is the number of an input here."""
+
+    def __init__(self, context: StatementContext, engine: Engine, workers: Workers, *, first_id: int) -> None:
+        self.context, self.workers, self._engine = context, workers, engine
+        #: Whether steps are taken without asking whether they pay.
+        self.is_forced = takes_all_ways(context)
+        self.held_bytes_max = engine.held_bytes_max(context)
+        #: Gives ids that no column has.
+        self.new_id = itertools.count(first_id).__next__
+        self.inputs: list[FragmentInput] = []
+        self._bytes_left = self.held_bytes_max // 2
+
+    def leaf(self, given: FragmentInput) -> ExchangeInput:
+        self.inputs.append(given)
+        return ExchangeInput(len(self.inputs) - 1, given.columns)
+
+    def parts(self, number: int) -> list[BlockRows]:
+        """The blocks of an input, if it is a scan that is not read yet."""
+        return [part for part in self.inputs[number].unread if isinstance(part, BlockRows)]
+
+    def keep(self, number: int, parts: Sequence[Unread]) -> None:
+        self.inputs[number] = FragmentInput(self.inputs[number].columns, [], [p for p in parts if p.row_count])
+
+    def pays(self, left: Sequence[BlockRows], of: Sequence[BlockRows]) -> bool:
+        return self.is_forced or row_count(left) <= _SHARE_MAX * row_count(of)
+
+    def is_large(self, number: int) -> bool:
+        """Whether the input is too large for the cache, so that every statement decodes what it reads."""
+        return unread_bytes(self.inputs[number]) > self.held_bytes_max
+
+    def is_repeatable(self, expression: Expression) -> bool:
+        """Whether nobody can tell how often it is computed."""
+        return not (self.context.calls_user_functions or is_volatile(expression) or has_effect(expression))
+
+    async def inputs_of(self, relation: Relation) -> list[FragmentInput]:
+        """Scans of which rows were picked are read here if they fit."""
+        found = []
+        room = self.held_bytes_max // 2
+        for leaf in (node for node in nodes(relation) if isinstance(node, ExchangeInput)):
+            given, parts = self.inputs[leaf.phase], self.parts(leaf.phase)
+            if parts and given.row_count <= CELL_ROWS_MAX and not self.is_forced:
+                given = FragmentInput(given.columns, [await self.workers.compute(read_all, parts)])
+            elif any(part.places is not None for part in parts) and (size := unread_bytes(given)) <= room:
+                given, room = FragmentInput(given.columns, [await self._in_runs(_read_together, parts)]), room - size
+            found.append(given)
+        return found
+
+    async def rows(self, relation: Relation) -> list[pa.RecordBatch] | None:
+        """What the operators give; None if that is too much to keep."""
+        if (
+            isinstance(relation, ExchangeInput)
+            and not (given := self.inputs[relation.phase]).unread
+            and not given.files
+        ):
+            return [*itertools.chain(*given.partitions)] if given.row_count <= limits.EARLY_ROWS_MAX else None
+        inputs, columns = await self.inputs_of(relation), output_columns(relation)
+        ran = await run(relation, lambda: inputs, self.context, engine=self._engine, workers=self.workers)
+        batches = ran.batches if ran.rows is None else [batch_of_rows(ran.rows, columns)]
+        if batches is None:
+            batches, rows, size = [], 0, 0
+            async with self._engine.open(relation, inputs, self.context) as stream:
+                while item := await stream.receive():
+                    batches.append(item[1])
+                    rows, size = rows + item[1].num_rows, size + batch_bytes(item[1])
+                    if rows > limits.EARLY_ROWS_MAX or size > self._bytes_left:
+                        return None
+            self._bytes_left -= size
+        return batches
+
+    async def of_values(self, expression: Expression, column: Column, values: pa.Array) -> pa.Array | None:
+        """What an expression of one column is for each of these values; None if it fails for one, which no row need have."""
+        place, result = self.new_id(), self.new_id()
+        columns = OutputColumn(column.id, column.name, column.type), OutputColumn(place, "", INTEGER)
+        batch = batch_of(arrow_schema(columns), [values, pa.array(np.arange(len(values), dtype=np.int32))], len(values))
+        items = Item(place, "", Column(place, "", INTEGER)), Item(result, "", expression)
+        try:
+            batches = await self.rows(Project(self.leaf(FragmentInput(columns, [[batch]])), items))
+        except CrateError:
+            return None
+        if batches is None:
+            return None
+        return batches[0].column(1) if len(batches) == 1 else await self.workers.compute(_in_order, batches)
+
+    async def each(self, function: Callable[[Any], _T], parts: Sequence[Any]) -> list[_T]:
+        """The function of each part, on a worker thread."""
+        return await self._in_runs(lambda some: list(map(function, some)), parts)
+
+    async def _in_runs(self, function: Callable[[Sequence[Any]], list[_T]], parts: Sequence[Any]) -> list[_T]:
+        """One run after the other: threads that hand the interpreter's lock to each other for every block are no faster."""
+        found: list[_T] = []
+        for start in range(0, len(parts), _BLOCKS_AT_ONCE):
+            found += await self.workers.compute(function, parts[start : start + _BLOCKS_AT_ONCE])
+        return found
+
+
+def tried(parts: Sequence[_T]) -> Sequence[_T]:
+    """A few from everywhere."""
+    return parts[:: len(parts) // _TRIED + 1]
+
+
+def only_column(expression: Expression) -> Column | None:
+    """The column that the expression names, if it names just one."""
+    named = {part.id: part for part in subexpressions(expression) if isinstance(part, Column)}
+    return named.popitem()[1] if len(named) == 1 else None
+
+
+def _read_together(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+    batches = [part.read() for part in parts]
+    return (
+        [pa.concat_batches(batches)]
+        if row_count(parts) < _SHORT_BATCH_ROWS * len(parts) and parts[0].columns
+        else batches
+    )
+
+
+def _in_order(batches: Sequence[pa.RecordBatch]) -> pa.Array:
+    places, results = pa.concat_batches(batches).columns
+    return taken(results, np.argsort(places.to_numpy(), kind="stable"))
