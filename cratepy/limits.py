@@ -750,6 +750,9 @@ INDEX_VALUES_MAX: Final = 16
 #: Fragments over more rows take turns: one at a time for so much of the engine's pool, and at least two.
 HEAVY_FRAGMENT_ROWS: Final = 4_000_000
 HEAVY_FRAGMENT_BYTES: Final = 256 * MIB
+#: Files into which the rows of groups go that do not fit the pool, and the bytes of rows that are dealt out to them at once.
+GROUP_PARTS: Final = 32
+GROUP_CHUNK_BYTES: Final = 16 * MIB
 #: The nice value of the engine's threads above the node's: beside another thread they get a tenth of a processor.
 ENGINE_NICENESS: Final = 10
 #: The least ``memory.limit``, and the least that ``memory.operation_limit`` counts as.

@@ -143,6 +143,10 @@ class Operation:
         self.rows_read = self.rows_given = 0
         #: To other nodes.
         self.bytes_sent = 0
+        self.bytes_spilled = 0
+
+    def spills(self, size_bytes: int) -> None:
+        self.bytes_spilled += size_bytes
 
     def uses(self, used_bytes: int) -> None:
         self.used_bytes = max(self.used_bytes, used_bytes)

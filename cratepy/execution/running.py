@@ -114,7 +114,7 @@ def _for_engine(inputs: Sequence[Input]) -> list[FragmentInput]:
 
 def is_short(relation: Relation, input_rows: Sequence[int], context: StatementContext) -> bool:
     """``input_rows`` are the rows of each input leaf, in the engine's order."""
-    if not is_open(AccessPath.SHORT_FRAGMENTS, context.settings):
+    if not all(is_open(path, context.settings) for path in (AccessPath.SHORT_FRAGMENTS, AccessPath.IN_MEMORY)):
         return False
     return rows_touched(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
 

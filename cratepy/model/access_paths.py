@@ -59,6 +59,8 @@ class AccessPath(StrEnum):
     JOIN_FILTERS = "join_filters"
     #: A scan that fits the memory is read whole before the engine starts. Closed: block by block, as the engine asks.
     WHOLE_SCANS = "whole_scans"
+    #: Groups and joins are tried in memory first. Closed: rows to be grouped go through files, and joins sort and merge.
+    IN_MEMORY = "in_memory"
     #: Parquet files that are grouped or sorted are decoded by the engine. Closed: by the reader of COPY FROM.
     PARQUET_DECODING = "parquet_decoding"
     #: The sizes of tables decide where rows travel and which join comes first. Closed: every table may be large.

@@ -18,14 +18,15 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model import compute as pc
-from cratepy.model.arrow import arrow_type, from_arrow, to_arrow
+from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.storage.blocks import ID, Layout
 from cratepy.storage.codes import Codes
 from cratepy.storage.columns import ColumnCache, live_rows, taken
 from cratepy.storage.core import ShardCore
+from cratepy.storage.encoding import Encoding
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.stored import SegmentDamaged, StoredBlock
+from cratepy.storage.stored import FEW_ROWS, SegmentDamaged, StoredBlock
 from cratepy.storage.stored_subcolumns import subcolumn_in_flight
 
 #: Rows whose documents are in memory as Python objects at a time.
@@ -64,10 +65,18 @@ class LiveBlock:
             if (cells := self.cells(source, places)) is not None:
                 return to_arrow(cells, self.layout.type_of(source))
         try:
+            if places is not None and self._is_copied(source, places):
+                return self.stored.flight(source, self.layout.type_of(source), self.stored_places(places))[0]
             whole = _column(self.live, self.index, self.selection, source, self.layout, self.cache, self.first)
         except SegmentDamaged as error:
             raise self.damaged(error) from error
         return whole if places is None else taken(whole, places)
+
+    def _is_copied(self, source: str, places: np.ndarray) -> bool:
+        """Whether they are a few texts that lie uncompressed in the map."""
+        piece = self.stored.described(source)
+        is_in_place = piece is not None and piece.encoding is Encoding.PLAIN and not piece.raw_size
+        return is_in_place and len(places) * FEW_ROWS < self.stored.row_count and is_text(self.layout.type_of(source))
 
     def codes(self, source: str) -> Codes | None:
         """Of the live rows; None if the column is not stored as codes."""

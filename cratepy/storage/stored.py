@@ -29,6 +29,8 @@ from cratepy.storage.hashing import checksum_of
 
 #: Level 3 saves a tenth more than level 1 and takes twice as long, 2 µs a row of 31 columns; above it little is gained.
 ZSTD: Final = pa.Codec("zstd", compression_level=3)
+#: Of less than one row in so many, texts are copied: to make views of all would read all.
+FEW_ROWS: Final = 16
 #: What an entry of the cache costs beside its buffers.
 _ENTRY_BYTES: Final = 512
 _READER_BYTES: Final = 2_048
@@ -144,7 +146,8 @@ class StoredBlock:
         piece = self._followed(place)
         target, at_rest = arrow_type(data_type), self.schema.field(place).type
         is_text = target == pa.string_view() and at_rest == pa.string()
-        if piece.encoding is not Encoding.SAME and is_text and self._is_sound(place):
+        is_few = live is not None and len(live) * FEW_ROWS < self.row_count and piece.encoding is Encoding.PLAIN
+        if piece.encoding is not Encoding.SAME and is_text and self._is_sound(place) and not is_few:
             views, made = decode_views(piece, self._bytes(piece), self.row_count)
             if live is not None:
                 views = selected_views(views, live)

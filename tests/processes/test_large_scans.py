@@ -178,6 +178,9 @@ def test_statistics_need_no_analyze(session):
     "sql",
     [
         MANY_GROUPS,
+        "SELECT s, id % 3, count(*), min(x) FROM facts GROUP BY 1, 2 HAVING min(x) > 5 ORDER BY 3 DESC, 1, 2 LIMIT 5 OFFSET 3",
+        "SELECT s, count(DISTINCT id) FROM facts GROUP BY 1 ORDER BY 2, 1 LIMIT 3",
+        "SELECT max(name), count(*) FROM kinds JOIN (SELECT id, s, max(k) AS k FROM facts GROUP BY 1, 2) g USING (k)",
         "SELECT count(c.x), max(a.x) FROM facts a JOIN facts b ON a.id = b.id + 1 LEFT JOIN facts c ON c.id = b.id * 2 WHERE NOT EXISTS (SELECT 1 FROM facts d WHERE d.id = a.id * 3)",
     ],
 )

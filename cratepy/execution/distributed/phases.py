@@ -13,6 +13,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -39,9 +40,10 @@ from cratepy.execution.distributed.passing import Passer, passing
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.distributed.runs import Run
 from cratepy.execution.distributed.spill import BatchBuffer
+from cratepy.execution.distributed.spilled_groups import SpilledGroups, spillable_grouping
 from cratepy.execution.distributed.unroutable import node_lost, node_stops, unroutable_error
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.failures import FilesNotDecoded
+from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.external import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
@@ -168,14 +170,14 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
 
         async def compute(inputs: list[FragmentInput], take: Take) -> None:
             try:
-                await _compute(phase, run, parts, inputs, operation, take)
+                await _compute(phase, run, parts, inputs, operation, stack, take)
             except FilesNotDecoded:
                 if operation.rows_given:
                     raise
                 for place, leaf in enumerate(leaves(phase.relation)):
                     if isinstance(leaf, ExternalScan) and inputs[place].files:
                         inputs[place] = await _read_external(leaf, run, parts, operation, stack)
-                await _compute(phase, run, parts, inputs, operation, take)
+                await _compute(phase, run, parts, inputs, operation, stack, take)
 
         if phase.output is None:
             assert deliver is not None, "the last phase runs on the handler"
@@ -284,13 +286,16 @@ async def _read_external(
     return await buffer.as_input(output_columns(leaf))
 
 
-def _buffer(parts: NodeParts, operation: Operation, stack: contextlib.ExitStack) -> BatchBuffer:
-    """Room for the rows of other phases; closed with the stack."""
+def _buffer(
+    parts: NodeParts, operation: Operation, stack: contextlib.ExitStack, memory_bytes: int | None = None
+) -> BatchBuffer:
+    """Room for rows that wait; closed with the stack."""
     buffer = BatchBuffer(
         workers=parts.workers,
         spill_path=parts.spill_path,
-        memory_bytes_max=parts.exchange_memory_bytes,
+        memory_bytes_max=parts.exchange_memory_bytes if memory_bytes is None else memory_bytes,
         on_growth=operation.uses,
+        on_spill=operation.spills,
     )
     stack.callback(buffer.close)
     return buffer
@@ -324,6 +329,7 @@ async def _compute(
     parts: NodeParts,
     inputs: Sequence[FragmentInput],
     operation: Operation,
+    stack: contextlib.ExitStack,
     take: Take,
 ) -> None:
     """Run the fragment and give its batches to ``take`` until that returns False."""
@@ -352,12 +358,27 @@ async def _compute(
                 if batch.num_rows > 0 and not await take(0, batch):
                     return
             return
-    fragment = parts.engine.open(relation, inputs, context, partition_by=partition_by, partition_count=partition_count)
-    async with fragment:
-        while (item := await fragment.receive()) is not None:
-            partition, batch = item
-            if batch.num_rows > 0 and not await take(partition, batch):
+    while True:
+        grouping = spillable_grouping(relation)
+        try:
+            async with parts.engine.open(
+                relation,
+                inputs,
+                context,
+                partition_by=partition_by,
+                partition_count=partition_count,
+                tells_of_groups=grouping is not None,
+            ) as fragment:
+                while (item := await fragment.receive()) is not None:
+                    partition, batch = item
+                    if batch.num_rows > 0 and not await take(partition, batch):
+                        break
                 return
+        except GroupsExhausted:
+            assert grouping is not None
+        new_buffer = partial(_buffer, parts, operation, stack)
+        spilled = SpilledGroups(context, engine=parts.engine, workers=parts.workers, new_buffer=new_buffer)
+        relation, inputs = await spilled.without(grouping, relation, inputs)
 
 
 def operation_name(relation: Relation) -> str:

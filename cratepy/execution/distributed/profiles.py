@@ -48,6 +48,7 @@ class Profiles:
             lines.append(
                 f"{title}: rows={operation.rows_given}, time={(clock.monotonic() - began) * 1000:.3f} ms, "
                 f"read={operation.rows_read} rows, sent={operation.bytes_sent} bytes"
+                + (f", spilled={operation.bytes_spilled} bytes" if operation.bytes_spilled else "")
             )
             # What has failed has no plan to ask.
             if not isinstance(sys.exception(), Exception):

@@ -33,11 +33,13 @@ class BatchBuffer:
         spill_path: Path,
         memory_bytes_max: int,
         on_growth: Callable[[int], None] = lambda _: None,
+        on_spill: Callable[[int], None] = lambda _: None,
     ) -> None:
         self._workers = workers
         self._spill_path = spill_path
         self._memory_bytes_max = memory_bytes_max
         self._on_growth = on_growth
+        self._on_spill = on_spill
         self._batches: list[pa.RecordBatch] = []
         self._file: IO[bytes] | None = None
         self._writer: pa.ipc.RecordBatchStreamWriter | None = None
@@ -59,6 +61,7 @@ class BatchBuffer:
             )
         await self._workers.files(self._write, batch)
         self.file_bytes += size
+        self._on_spill(size)
 
     async def batches(self) -> list[pa.RecordBatch]:
         """All batches in the order they came; nothing can be added afterwards."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,7 +27,7 @@ from cratepy.execution.engine.kernels import BatchTooLarge, Notes, encoded, weig
 from cratepy.execution.engine.measures import FRAMES
 from cratepy.execution.engine.parquet import register_parquet
 from cratepy.execution.engine.render import Renderer
-from cratepy.execution.engine.sessions import SessionKind, Sessions, Way
+from cratepy.execution.engine.sessions import SessionKind, Sessions, Way, hash_function
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
 from cratepy.execution.engine.substitution import substituted
@@ -95,6 +96,11 @@ class _Fragment:
     #: The session may serve another fragment: the plan has all it needs.
     release: Callable[[], None]
 
+    def with_hash(self, ids: Sequence[int]) -> _Fragment:
+        self.session.register_udf(hash_function())
+        sql = f"SELECT *, xxhash64({', '.join(f'c{one}' for one in ids)}) AS hash FROM ({self.sql}) AS hashed"
+        return replace(self, sql=sql, schema=self.schema.append(pa.field("hash", pa.int64())))
+
     def frame(self) -> Any:
         """The planned text; once."""
         frame = self.session.sql(self.sql, param_values=self.text.parameters)
@@ -119,13 +125,18 @@ class Engine:
         self._sessions = Sessions(memory_bytes=memory_bytes, spill_path=spill_path)
         self._heavy_turns = trio.CapacityLimiter(max(2, memory_bytes // limits.HEAVY_FRAGMENT_BYTES))
         self._spilling_turn = trio.CapacityLimiter(1)
+        #: For whoever deals the rows of groups out to files: that takes memory outside of the pools.
+        self.partitioning_turn = trio.CapacityLimiter(max(1, memory_bytes // limits.ENGINE_MEMORY_BYTES))
         self._loop: LoopThread | None = None
         self._lock = threading.Lock()
 
     @property
     def waiting(self) -> int:
         """Fragments whose turn has not come."""
-        return sum(turns.statistics().tasks_waiting for turns in (self._heavy_turns, self._spilling_turn))
+        return sum(
+            turns.statistics().tasks_waiting
+            for turns in (self._heavy_turns, self._spilling_turn, self.partitioning_turn)
+        )
 
     def close(self) -> None:
         with self._lock:
@@ -155,19 +166,33 @@ class Engine:
         *,
         partition_by: tuple[int, ...] = (),
         partition_count: int = 1,
+        hashed: tuple[int, ...] = (),
+        tells_of_groups: bool = False,
     ) -> FragmentStream:
         """The fragment as a stream; it starts when its scope is entered and stops when it is left.
 
-        ``partition_by`` are ids of output columns whose hash chooses one of ``partition_count`` partitions.
+        ``partition_by`` are ids of output columns whose hash chooses one of ``partition_count`` partitions. The engine's own hash of
+        the columns ``hashed`` comes as one more column. With ``tells_of_groups`` the stream raises GroupsExhausted instead of spilling them.
         """
         notes = Notes()
-        ways = self._ways(relation, inputs)
+        ways = self._ways(relation, inputs, context)
+        if tells_of_groups and not is_open(AccessPath.IN_MEMORY, context.settings):
+            raise failures.GroupsExhausted
+        if tells_of_groups and ways[0] is not Way.PARALLEL and self._partitions == 1:
+            ways.insert(0, Way.PARALLEL)
 
         def start() -> Any:
             fragment = self._prepared(relation, inputs, context, notes, ways[0])
-            return _typed_stream(fragment)
+            return _typed_stream(fragment.with_hash(hashed) if hashed else fragment)
 
         def restart(error: BaseException) -> Callable[[], Any] | None:
+            if (
+                tells_of_groups
+                and ways[0] is Way.PARALLEL
+                and notes.error is None
+                and failures.is_exhausted_by_groups(error)
+            ):
+                raise failures.GroupsExhausted
             return start if notes.error is None and _next_way(ways, error) else None
 
         first_way, is_heavy = ways[0], sum(one.row_count for one in inputs) > limits.HEAVY_FRAGMENT_ROWS
@@ -211,7 +236,7 @@ class Engine:
         *,
         keeps_order: bool = False,
     ) -> list[pa.RecordBatch]:
-        ways = [Way.SPILLING] if keeps_order else self._ways(relation, inputs)
+        ways = [Way.SPILLING] if keeps_order else self._ways(relation, inputs, context)
         while True:
             try:
                 fragment = self._prepared(relation, inputs, context, notes, ways[0])
@@ -260,8 +285,10 @@ class Engine:
 
     # --- preparing ---
 
-    def _ways(self, relation: Relation, inputs: Sequence[FragmentInput]) -> list[Way]:
+    def _ways(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> list[Way]:
         ways = [Way.SPILLING, Way.MERGING] if _has_join(relation) else [Way.SPILLING]
+        if not is_open(AccessPath.IN_MEMORY, context.settings):
+            return ways[-1:]
         if self._partitions > 1 and sum(one.row_count for one in inputs) > _ONE_PARTITION_ROWS_MAX:
             return [Way.PARALLEL, *ways]
         return ways

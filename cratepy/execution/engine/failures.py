@@ -63,6 +63,15 @@ def is_exhausted(error: BaseException) -> bool:
     return isinstance(error, MemoryError) or _EXHAUSTED.search(str(error)) is not None
 
 
+class GroupsExhausted(Exception):
+    """Groups did not fit the pool, before any row was given. It is for the caller who has asked to be told."""
+
+
+def is_exhausted_by_groups(error: BaseException) -> bool:
+    """The engine names the operator that asked last, which may be the one that hands groups to another thread."""
+    return is_exhausted(error) and re.search("Join|Sort|TopK|Window", str(error)) is None
+
+
 def is_batch_too_large(error: BaseException) -> bool:
     """Whether a function made too much of one batch of rows."""
     return isinstance(error, BatchTooLarge) or _BATCH_TOO_LARGE.search(str(error)) is not None

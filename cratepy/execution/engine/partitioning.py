@@ -13,6 +13,8 @@ import numpy as np
 import pyarrow as pa
 import xxhash
 
+from cratepy.storage import columns
+
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
 _SHIFT: Final = np.uint64(31)
@@ -106,23 +108,11 @@ def taken(batch: pa.RecordBatch, rows: np.ndarray[Any, Any]) -> pa.RecordBatch:
 
 
 def take(array: Any, rows: np.ndarray[Any, Any]) -> Any:
-    """Arrow's take, also for string views: their 16-byte views are picked, the text stays where it is."""
-    if pa.types.is_string_view(array.type):
-        return _take_views(array, rows)
+    """Arrow's take, also for string views and lists of them."""
     if pa.types.is_list(array.type) and pa.types.is_string_view(array.type.value_type):
         plain = array.cast(pa.list_(pa.string())).take(pa.array(rows))
         return plain.cast(array.type)
-    return array.take(pa.array(rows))
-
-
-def _take_views(array: Any, rows: np.ndarray[Any, Any]) -> Any:
-    validity, views, *texts = array.buffers()
-    picked = np.frombuffer(views, dtype="V16")[array.offset : array.offset + len(array)][rows]
-    nulls = None
-    if validity is not None and array.null_count:
-        valid = array.is_valid().to_numpy(zero_copy_only=False)[rows]
-        nulls = pa.py_buffer(np.packbits(valid, bitorder="little").tobytes())
-    return pa.Array.from_buffers(array.type, len(rows), [nulls, pa.py_buffer(picked.tobytes()), *texts])
+    return columns.taken(array, rows)
 
 
 def _texts(array: Any) -> np.ndarray[Any, Any]:

@@ -354,14 +354,16 @@ class Renderer:
         if self._gathers_sides and not select.limit:
             select.limit = f"LIMIT {_ALL_ROWS}"
         source = self._nested(select)
-        constants = constant_columns(relation) if may_be_missing else {}
-        if not constants:
+        hidden = set(constant_columns(relation)) if may_be_missing else set()
+        if may_be_missing and self._gathers_sides:
+            # A merge join with a further condition fails on NULLs in a column that had none before the join, a count say.
+            read = {column.id for node in nodes(relation) if isinstance(node, ExchangeInput) for column in node.columns}
+            hidden |= {column.id for column in output_columns(relation)} - read
+        if not hidden:
             return source
         # The engine does not sort by constants, not even where the join puts NULLs between them; random() hides that they are.
         shown = (
-            f"CASE WHEN random() >= 0 THEN c{column.id} END AS c{column.id}"
-            if column.id in constants
-            else f"c{column.id}"
+            f"CASE WHEN random() >= 0 THEN c{column.id} END AS c{column.id}" if column.id in hidden else f"c{column.id}"
             for column in output_columns(relation)
         )
         return f"(SELECT {', '.join(shown)} FROM {source}) AS {self._alias()}"

@@ -14,7 +14,7 @@ from cratepy import limits
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
-    from datafusion import RuntimeEnvBuilder, SessionContext
+    from datafusion import RuntimeEnvBuilder, ScalarUDF, SessionContext
 
 #: DataFusion's parser refuses deeper SQL (its default is 50). Each of our operators is a level of the rendered text, and
 #: joined-in subqueries repeat their left side, so that the nesting of what people write says little.
@@ -97,6 +97,16 @@ class Sessions:
         else:
             made = RuntimeEnvBuilder().with_disk_manager_disabled().with_greedy_memory_pool(size)
         return made if kind.memory_bytes else self._pools.setdefault(may_spill, made)
+
+
+@functools.cache
+def hash_function() -> ScalarUDF:
+    """``xxhash64`` alone of the engine's functions for Spark: the others would replace some that are used."""
+    from datafusion import SessionContext
+
+    session = SessionContext()
+    session.enable_spark_functions()
+    return session.udf("xxhash64")
 
 
 def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
