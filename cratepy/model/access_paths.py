@@ -57,6 +57,8 @@ class AccessPath(StrEnum):
     LATE_READING = "late_reading"
     #: The keys of a join's small side choose the rows that scans of the other side read.
     JOIN_FILTERS = "join_filters"
+    #: Groups that a statement has several times are computed once on each node.
+    SHARED_GROUPS = "shared_groups"
     #: A scan that fits the memory is read whole before the engine starts. Closed: block by block, as the engine asks.
     WHOLE_SCANS = "whole_scans"
     #: Groups and joins are tried in memory first. Closed: rows to be grouped go through files, and joins sort and merge.

@@ -215,6 +215,8 @@ class Aggregation(msgspec.Struct, frozen=True, tag_field="$", tag="agn"):
     child: Relation
     keys: tuple[Item, ...]
     aggregates: tuple[Item, ...]
+    #: Not 0 if the statement has the same groups of the same shards elsewhere, with the same number: a node computes them once.
+    shared: int = 0
 
 
 class WindowCalculation(msgspec.Struct, frozen=True, tag_field="$", tag="wnd"):

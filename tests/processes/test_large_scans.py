@@ -29,7 +29,11 @@ SETUP = (
 )
 GROUPED = "(SELECT {0}, count(*) AS n FROM facts GROUP BY {0})"
 FEW = "(SELECT * FROM kinds WHERE name IN ('kind 0', 'kind 7', 'kind -3'))"
+TWICE = "WITH g AS (SELECT status, sum(id) AS n FROM logs WHERE id > {} GROUP BY 1) "
 QUERIES = [
+    TWICE.format(7) + "SELECT * FROM g WHERE n = (SELECT max(n) FROM g)",
+    TWICE.format(7) + "SELECT a.status, a.n - b.n FROM g a JOIN g b ON a.status = b.status + 1",
+    TWICE.format(7) + "SELECT * FROM g UNION ALL SELECT status, sum(id) FROM logs WHERE id > 1000 GROUP BY 1",
     *(
         f"SELECT * FROM facts WHERE {one}"
         for one in (
@@ -163,6 +167,16 @@ def test_a_value_that_fails_a_condition_or_a_key_still_fails_the_statement(sessi
             session.execute(sql)
 
 
+def test_groups_that_are_named_twice_are_read_once_and_not_kept_for_the_next_statement(session):
+    sql = TWICE + "SELECT n FROM g WHERE n = (SELECT max(n) FROM g)"
+    for _ in range(2):
+        assert session.execute(f"EXPLAIN ANALYZE {sql.format(0)}").fetchall()[-1][0].count("Aggregate[Partial]") == 1
+    answers = [session.execute(sql.format("%s"), [least], prepare=True).fetchall() for least in (0, 300_039)]
+    assert answers[0] != answers[1] == [(300_040,)]
+    session.execute("SET closed_access_paths = 'shared_groups'")
+    assert figure(session, sql.format(0), "read") > 500_000
+
+
 def test_index_off_gets_none(session):
     assert all(figure(session, "SELECT * FROM facts WHERE hidden = 44", "read") > ROWS / 2 for _ in range(4))
 
@@ -178,6 +192,7 @@ def test_statistics_need_no_analyze(session):
     "sql",
     [
         MANY_GROUPS,
+        "SELECT count(*) FROM (SELECT id, 1 FROM facts EXCEPT SELECT id * 2, 1 FROM facts) e",
         "SELECT s, id % 3, count(*), min(x) FROM facts GROUP BY 1, 2 HAVING min(x) > 5 ORDER BY 3 DESC, 1, 2 LIMIT 5 OFFSET 3",
         "SELECT s, count(DISTINCT id) FROM facts GROUP BY 1 ORDER BY 2, 1 LIMIT 3",
         "SELECT max(name), count(*) FROM kinds JOIN (SELECT id, s, max(k) AS k FROM facts GROUP BY 1, 2) g USING (k)",

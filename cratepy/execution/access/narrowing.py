@@ -1,6 +1,7 @@
 """Before a fragment runs: finds out which rows of its large scans it needs, so that only those are read.
 
 * Filters are tested on codes (:mod:`code_filters`), and texts are grouped by them (:mod:`code_groups`).
+* Groups that the statement has twice are computed once.
 * The smaller side of a join runs first and is kept; its keys filter the scans of the other (:mod:`join_filters`).
 * ORDER BY with LIMIT, and a filter of wide rows, run over their own columns and the rows' numbers (late materialization).
 
@@ -15,8 +16,10 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
+import xxhash
 
 from cratepy import limits
 from cratepy.execution.access.block_rows import (
@@ -30,6 +33,7 @@ from cratepy.execution.access.code_groups import grouped_by_codes
 from cratepy.execution.access.early_steps import EarlySteps, tried
 from cratepy.execution.access.join_filters import filtered_columns, partner_test
 from cratepy.execution.access.pruning import column_ranges
+from cratepy.execution.access.sources import leaves
 from cratepy.execution.cpu import Workers
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
@@ -64,6 +68,8 @@ from cratepy.model.types import BIGINT, TEXT
 
 #: A step of its own for a filter pays if it spares so many columns.
 _WIDE_COLUMNS: Final = 8
+#: What an entry of the cache costs beside its rows.
+_NOTE_BYTES: Final = 1_024
 
 
 async def narrowed(
@@ -73,9 +79,7 @@ async def narrowed(
     if not any(given.unread for given in inputs) or any(isinstance(n, Apply | RecursiveQuery) for n in nodes(relation)):
         return relation, inputs
     steps = EarlySteps(context, engine, workers, first_id=largest_id(relation) + 1)
-    narrowing = _Narrowing(steps)
-    relation = await narrowing.numbered(relation, iter(inputs))
-    relation = await narrowing.narrowed(narrowing.without_unused(relation, _used_columns(relation)))
+    relation = await _Narrowing(steps).whole(relation, inputs)
     return relation, await steps.inputs_of(relation)
 
 
@@ -85,8 +89,15 @@ class _Narrowing:
         #: Numbers of the inputs of which rows were picked.
         self._filtered: set[int] = set()
 
+    async def whole(self, relation: Relation, inputs: Sequence[FragmentInput]) -> Relation:
+        """After all steps, over numbered inputs."""
+        relation = await self.numbered(relation, iter(inputs))
+        return await self.narrowed(self.without_unused(relation, _used_columns(relation)))
+
     async def numbered(self, relation: Relation, inputs: Iterator[FragmentInput], *, is_cut: bool = False) -> Relation:
         """Over numbered inputs, with filters tested on codes; not where a limit will have enough after a few blocks."""
+        if isinstance(relation, Aggregation) and relation.shared:
+            return await self._shared(relation, [next(inputs) for _ in leaves(relation)])
         if not isinstance(relation, Scan | SystemScan | ExchangeInput):
             is_cut = isinstance(relation, Limit) or (
                 is_cut and isinstance(relation, Sort) and _has_bounds(relation.keys[0])
@@ -102,6 +113,22 @@ class _Narrowing:
         assert isinstance(relation, Scan), "it has blocks"
         self._filtered.add(leaf.phase)
         return await filtered_by_codes(step, column_ranges(relation, self._context), self._steps)
+
+    async def _shared(self, groups: Aggregation, inputs: Sequence[FragmentInput]) -> Relation:
+        """Groups that the statement has several times. They are kept in the cache of columns, for this statement alone."""
+        plain, context = msgspec.structs.replace(groups, shared=0), self._context
+        block = next((part.block for given in inputs for part in given.unread if isinstance(part, BlockRows)), None)
+        if block is not None and is_open(AccessPath.SHARED_GROUPS, context.settings):
+            key = (None, context.job_id, groups.shared, xxhash.xxh3_64_intdigest(repr(context.parameters).encode()))
+            if (kept := block.cache.find(key)) is None:
+                batches = await self._steps.rows(await self.whole(plain, inputs))
+                size = _NOTE_BYTES + sum(batch.get_total_buffer_size() for batch in batches or ())
+                kept = block.cache.get(key, lambda: ([batches], size))
+            if kept[0] is not None:
+                columns = output_columns(groups)
+                names = arrow_schema(columns).names
+                return self._steps.leaf(FragmentInput(columns, [[batch.rename_columns(names) for batch in kept[0]]]))
+        return await self.numbered(plain, iter(inputs))
 
     def without_unused(self, relation: Relation, used: set[int]) -> Relation:
         """Without the columns that only conditions named which are decided now."""

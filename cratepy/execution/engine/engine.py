@@ -463,7 +463,11 @@ def _has_union(relation: Relation) -> bool:
 
 
 def _has_join(relation: Relation) -> bool:
-    return isinstance(relation, Join | Apply) or any(_has_join(child) for child in relation_children(relation))
+    """Whether the engine will join: it does for INTERSECT and EXCEPT, too."""
+    return any(
+        isinstance(node, Join | Apply) or (isinstance(node, SetOperation) and node.kind in ("intersect", "except"))
+        for node in nodes(relation)
+    )
 
 
 # --- small batches ---------------------------------------------------------------------------------------------------

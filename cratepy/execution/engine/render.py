@@ -324,8 +324,8 @@ class Renderer:
 
     def _join(self, relation: Join) -> _Select:
         checks = self._guard.checks(relation)
-        left = self._side(relation.left, checks.left, may_be_missing=relation.kind in ("right", "full"))
-        right = self._side(relation.right, checks.right, may_be_missing=relation.kind in ("left", "full"))
+        left = self._side(relation.left, checks.left, hides_constants=relation.kind in ("right", "full"))
+        right = self._side(relation.right, checks.right, hides_constants=relation.kind in ("left", "full"))
         columns = output_columns(relation)
         conditions = [check for check in (checks.pairs,) if check is not None]
         if relation.condition is not None:
@@ -343,7 +343,7 @@ class Renderer:
         shown = ", ".join(f"c{column.id}" for column in columns) or "1 AS none"
         return self._table(f"(SELECT {shown} FROM {source}) AS {self._alias()}", columns)
 
-    def _side(self, relation: Relation, check: str | None = None, *, may_be_missing: bool = False) -> str:
+    def _side(self, relation: Relation, check: str | None = None, *, hides_constants: bool = False) -> str:
         select = self._select(relation)
         if not select.limit:
             select.order = ()
@@ -354,8 +354,8 @@ class Renderer:
         if self._gathers_sides and not select.limit:
             select.limit = f"LIMIT {_ALL_ROWS}"
         source = self._nested(select)
-        hidden = set(constant_columns(relation)) if may_be_missing else set()
-        if may_be_missing and self._gathers_sides:
+        hidden = set(constant_columns(relation)) if hides_constants else set()
+        if hides_constants and self._gathers_sides:
             # A merge join with a further condition fails on NULLs in a column that had none before the join, a count say.
             read = {column.id for node in nodes(relation) if isinstance(node, ExchangeInput) for column in node.columns}
             hidden |= {column.id for column in output_columns(relation)} - read
@@ -369,7 +369,9 @@ class Renderer:
         return f"(SELECT {', '.join(shown)} FROM {source}) AS {self._alias()}"
 
     def _set_operation(self, relation: SetOperation) -> _Select:
-        parts = [self._renamed(child, relation.columns) for child in relation.children]
+        # A merge join by keys that are constant is planned without their order, and then refused for lack of it.
+        is_merged = self._gathers_sides and relation.kind in ("intersect", "except")
+        parts = [self._renamed(child, relation.columns, hides_constants=is_merged) for child in relation.children]
         word = f" {_SET_WORDS[relation.kind]} "
         # INTERSECT binds tighter than the others; brackets make the order ours.
         if relation.kind == "except":
@@ -388,8 +390,8 @@ class Renderer:
             sql = f"SELECT {shown or '1 AS none'} FROM ({sql}) AS {self._alias()}"
         return self._table(f"({sql}) AS {self._alias()}", relation.columns)
 
-    def _renamed(self, relation: Relation, columns: tuple[OutputColumn, ...]) -> str:
-        source = self._side(relation)
+    def _renamed(self, relation: Relation, columns: tuple[OutputColumn, ...], *, hides_constants: bool = False) -> str:
+        source = self._side(relation, hides_constants=hides_constants)
         pairs = zip(output_columns(relation), columns, strict=True)
         # The engine takes a union of branches that are sorted by one column and constant in the other for sorted by both.
         shown = ", ".join(f"{opaque(self._as_type(old, new))} AS c{new.id}" for old, new in pairs) or "1 AS none"

@@ -64,6 +64,7 @@ from cratepy.sql.plan.joining import distribute_join
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.placement import shard_sources, system_nodes
 from cratepy.sql.plan.rules.limits import rows_wanted
+from cratepy.sql.plan.sharing import with_shared_groups
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import all_ids, expressions_of, with_output
@@ -95,7 +96,8 @@ def plan_query(
         SubPlan(slot=s.slot, kind=s.kind, plan=phases_of(s.relation, output_columns(s.relation)))
         for s in optimized.subqueries
     )
-    return msgspec.structs.replace(phases_of(optimized.relation, columns), subplans=subplans, tables=tables)
+    plan = msgspec.structs.replace(phases_of(optimized.relation, columns), subplans=subplans, tables=tables)
+    return with_shared_groups(plan)
 
 
 def distribute(relation: Relation, shop: Workshop) -> Fragment:

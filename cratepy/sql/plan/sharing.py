@@ -1,0 +1,79 @@
+"""Finds groups that a statement computes more than once, as those of a WITH or a view that is named twice, and gives them one number."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+import xxhash
+
+from cratepy.model.expressions import Column, SubqueryValue
+from cratepy.model.plan import Phase, QueryPlan
+from cratepy.model.relations import Aggregation, Item, OutputColumn, Relation, Scan, ScanColumn, children, with_children
+from cratepy.sql.plan.volatility import gives_same_rows_again
+from cratepy.sql.plan.walk import expressions_of, nodes, operators, outer_references
+
+
+def with_shared_groups(plan: QueryPlan) -> QueryPlan:
+    """The plan and those of its subqueries, with ``shared`` set in the outermost aggregations that repeat."""
+    found = [
+        (operator, phase)
+        for one in (plan, *(sub.plan for sub in plan.subplans))
+        for phase in one.phases
+        for operator in operators(phase.relation)
+        if isinstance(operator, Aggregation)
+    ]
+    if len(found) < 2:
+        return plan
+    digests = {id(operator): _digest(operator, phase) for operator, phase in found if _may_be_shared(operator)}
+    counts = Counter(digests.values())
+
+    def marked(relation: Relation) -> Relation:
+        if counts[digest := digests.get(id(relation), 0)] > 1:
+            return msgspec.structs.replace(relation, shared=digest)
+        return with_children(relation, [marked(child) for child in children(relation)])
+
+    def with_marks(one: QueryPlan) -> QueryPlan:
+        phases = tuple(msgspec.structs.replace(phase, relation=marked(phase.relation)) for phase in one.phases)
+        subplans = tuple(msgspec.structs.replace(sub, plan=with_marks(sub.plan)) for sub in one.subplans)
+        return msgspec.structs.replace(one, phases=phases, subplans=subplans)
+
+    return with_marks(plan) if max(counts.values(), default=0) > 1 else plan
+
+
+def _may_be_shared(groups: Aggregation) -> bool:
+    """Whether its rows follow from shards and the statement's parameters alone."""
+    below = list(operators(groups))
+    parts = (part for operator in below for expression in expressions_of(operator) for part in nodes(expression))
+    return (
+        all(isinstance(operator, Scan) for operator in below if not children(operator))
+        and not any(isinstance(part, SubqueryValue) for part in parts)
+        and not outer_references(groups)
+        and gives_same_rows_again(groups)
+    )
+
+
+def _digest(groups: Aggregation, phase: Phase) -> int:
+    tables = {operator.table_uuid for operator in operators(groups) if isinstance(operator, Scan)}
+    shards = sorted(repr(source) for source in phase.shards if source.scanned_uuid in tables)
+    return xxhash.xxh3_64_intdigest(repr([*_words(groups, {}), shards]).encode()) >> 1 | 1
+
+
+def _words(value: Any, numbers: dict[int, int]) -> Iterator[object]:
+    """All that the value says, with columns numbered as they come instead of by their ids and names."""
+    if isinstance(value, tuple):
+        yield len(value)
+        for item in value:
+            yield from _words(item, numbers)
+    elif isinstance(value, msgspec.Struct):
+        yield type(value).__name__
+        is_column = isinstance(value, Column | Item | ScanColumn | OutputColumn)
+        for field in value.__struct_fields__:
+            if is_column and field == "id":
+                yield numbers.setdefault(getattr(value, field), len(numbers))
+            elif not (is_column and field == "name"):
+                yield from _words(getattr(value, field), numbers)
+    else:
+        yield value
