@@ -15,6 +15,7 @@ makes the order meaningless. ::
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Iterable
 from dataclasses import field, replace
 from typing import Final, assert_never
@@ -341,7 +342,18 @@ class Renderer:
         else:
             source = f"{left} CROSS JOIN {right}"
         shown = ", ".join(f"c{column.id}" for column in columns) or "1 AS none"
-        return self._table(f"(SELECT {shown} FROM {source}) AS {self._alias()}", columns)
+        joined_rows = f"SELECT {shown} FROM {source}"
+        if self._gathers_sides and conditions and relation.kind not in ("semi", "anti"):
+            # If a column is left out right above a merge join, its condition reads the wrong ones. A filter that names them keeps them.
+            named = set(re.findall(r"\bc\d+\b", " ".join(conditions))).intersection(
+                f"c{column.id}" for column in columns
+            )
+            always = joined(
+                ["random() >= 0", *(f"(CASE WHEN random() < 0 THEN {name} END) IS NULL" for name in sorted(named))],
+                "OR",
+            )
+            joined_rows = f"SELECT {shown} FROM ({joined_rows} LIMIT {_ALL_ROWS}) AS {self._alias()} WHERE {always}"
+        return self._table(f"({joined_rows}) AS {self._alias()}", columns)
 
     def _side(self, relation: Relation, check: str | None = None, *, hides_constants: bool = False) -> str:
         select = self._select(relation)

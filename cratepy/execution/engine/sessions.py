@@ -142,6 +142,8 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
             "repartition_file_scans",
         )
         options |= {f"optimizer.{name}": False for name in spread}
+        # The limits that gather the sides would be taken for those of a DISTINCT below them.
+        options["optimizer.enable_distinct_aggregation_soft_limit"] = False
     return options
 
 
