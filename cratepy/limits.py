@@ -731,6 +731,8 @@ BLOB_PART_BYTES: Final = 256 * KIB
 
 #: Shards, segments and blocks that the statistics of a column are made of.
 STATISTICS_SAMPLE: Final = 32
+#: Blocks whose sketches are put together for one column.
+SKETCHES_MAX: Final = 512
 #: An OR with more conditions in its branches is not taken apart.
 SPLIT_DISJUNCTION_PARTS_MAX: Final = 64
 #: A scan of more rows is not read before it is known which of them are needed.

@@ -242,3 +242,10 @@ def _avalanche(numbers: np.ndarray) -> np.ndarray:
     numbers *= _PRIME_MX1
     numbers ^= numbers >> np.uint64(32)
     return numbers
+
+
+def mixed(words: np.ndarray) -> np.ndarray:
+    """The finalizer of splitmix64: each bit of a 64-bit word changes half of those of its hash."""
+    words = (words ^ (words >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
+    words = (words ^ (words >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
+    return words ^ (words >> np.uint64(31))

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from cratepy.records import dataclass
 from cratepy.storage.columns import taken
-from cratepy.storage.decoding import text_dictionary
+from cratepy.storage.decoding import indices_and_values
 from cratepy.storage.encoding import Encoding, Parts, Piece, is_fixed
 
 
@@ -47,14 +47,11 @@ def codes_of(piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType) -> 
     """Of a piece that :func:`has_codes`. The numbers stay where they are, unless there are NULLs."""
     parts = Parts(data)
     validity = parts.validity(piece, rows)
-    if at_rest == pa.string():
-        numbers, texts = text_dictionary(piece, parts, rows)
-        values = texts.cast(pa.string_view())
-    else:
+    if piece.encoding is Encoding.FRAME:
         numbers = parts.unsigned(rows, piece.width) if piece.width else np.zeros(rows, np.uint8)
-        if piece.encoding is Encoding.FRAME:
-            return Codes(numbers, int(numbers.max()) + 1, at_rest, base=piece.base)
-        values = pa.Array.from_buffers(at_rest, piece.count, [None, parts.rest()], 0)
+        return Codes(numbers, int(numbers.max()) + 1, at_rest, base=piece.base)
+    numbers, values = indices_and_values(piece, parts, rows, at_rest)
+    values = values.cast(pa.string_view()) if at_rest == pa.string() else values
     if validity is not None:
         is_null = np.unpackbits(np.frombuffer(validity, np.uint8), count=rows, bitorder="little") == 0
         numbers = numbers.astype(np.min_scalar_type(piece.count))

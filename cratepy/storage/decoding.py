@@ -63,7 +63,7 @@ def decode(piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType) -> pa
         return _keys(piece, parts, rows)
     validity = parts.validity(piece, rows)
     if piece.encoding is Encoding.DICTIONARY:
-        indices, distinct = text_dictionary(piece, parts, rows)
+        indices, distinct = indices_and_values(piece, parts, rows, pa.string())
         chosen = distinct.take(pa.array(indices))
         return pa.Array.from_buffers(at_rest, rows, [validity, *chosen.buffers()[1:]], piece.null_count)
     assert piece.encoding is Encoding.PLAIN
@@ -76,7 +76,7 @@ def decode_views(piece: Piece, data: pa.Buffer, rows: int) -> tuple[pa.Array, in
     if piece.encoding is Encoding.DICTIONARY:
         parts = Parts(data)
         validity = parts.validity(piece, rows)
-        indices, distinct = text_dictionary(piece, parts, rows)
+        indices, distinct = indices_and_values(piece, parts, rows, pa.string())
         _, views, *characters = distinct.cast(pa.string_view()).buffers()
         chosen = np.frombuffer(views, "V16").take(indices)
         buffers = [validity, pa.py_buffer(chosen), *characters]
@@ -128,11 +128,18 @@ def _offsets(piece: Piece, parts: Parts, rows: int) -> np.ndarray:
     return _add_bases(parts.array(rows + 1, np.uint16).astype(np.int32), anchors)
 
 
-def text_dictionary(piece: Piece, parts: Parts, rows: int) -> tuple[np.ndarray, pa.Array]:
-    """Index of each row and the distinct texts."""
+def dictionary_of(piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType) -> pa.Array:
+    """The values that a DICTIONARY lists."""
+    parts = Parts(data)
+    parts.validity(piece, rows)
+    return indices_and_values(piece, parts, rows, at_rest)[1]
+
+
+def indices_and_values(piece: Piece, parts: Parts, rows: int, at_rest: pa.DataType) -> tuple[np.ndarray, pa.Array]:
+    """Of a DICTIONARY whose validity was read: the index of each row, and the distinct values."""
     indices = parts.unsigned(rows, piece.width) if piece.width else np.zeros(rows, np.uint8)
-    offsets = parts.take(4 * (piece.count + 1))
-    return indices, pa.Array.from_buffers(pa.string(), piece.count, [None, offsets, parts.rest()], 0)
+    offsets = [parts.take(4 * (piece.count + 1))] if at_rest == pa.string() else []
+    return indices, pa.Array.from_buffers(at_rest, piece.count, [None, *offsets, parts.rest()], 0)
 
 
 def _keys(piece: Piece, parts: Parts, rows: int) -> pa.Array:

@@ -75,6 +75,8 @@ class Piece(msgspec.Struct, frozen=True, array_like=True):
     checksum: int = 0
     #: Bytes after decompression (zstd); 0: they are not compressed.
     raw_size: int = 0
+    #: See :mod:`cratepy.storage.sketches`. Earlier versions wrote none, and pass over it.
+    sketch: bytes = b""
 
 
 class Body:

@@ -16,7 +16,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.storage.blocks import BEST_COMPRESSION, ID, Layout
+from cratepy.storage.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, Layout
 from cratepy.storage.encoding import Encoding, Piece, encode
 from cratepy.storage.filesystem import AppendFile, FileSystem
 from cratepy.storage.hashing import checksum_of
@@ -35,6 +35,7 @@ from cratepy.storage.segment import (
     segment_name,
 )
 from cratepy.storage.segment_meta import BlockMeta, SegmentMeta
+from cratepy.storage.sketches import sketch_of
 from cratepy.storage.statistics import value_bounds
 from cratepy.storage.stored import ZSTD, KeptBlock
 
@@ -147,6 +148,7 @@ def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schem
         minimum, maximum = (None, None) if name == ID else value_bounds(array)
         of_key = (key, batch.column(key)) if name == ID and key is not None else None
         piece, data = encode(array, minimum, maximum, is_id=name == ID, key=of_key)
+        sketch = b"" if name in SYSTEM_TYPES else sketch_of(array, piece, data)
         raw_size = 0
         # Ids are read one by one, and few are worth it.
         if layout.codec == BEST_COMPRESSION and name != ID and data:
@@ -154,7 +156,7 @@ def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schem
             if len(compressed) <= len(data) * _COMPRESSED_WORTH:
                 raw_size, data = len(data), compressed
         checksum = checksum_of(pa.py_buffer(data))
-        piece = msgspec.structs.replace(piece, size=len(data), checksum=checksum, raw_size=raw_size)
+        piece = msgspec.structs.replace(piece, size=len(data), checksum=checksum, raw_size=raw_size, sketch=sketch)
         pieces.append(_placed(file, piece, data))
     return pieces
 

@@ -184,6 +184,8 @@ def test_index_off_gets_none(session):
 def test_statistics_need_no_analyze(session):
     sql = "SELECT n_distinct, histogram_bounds FROM pg_stats WHERE tablename = 'facts' AND attname = 'k'"
     assert session.execute(sql).fetchall() == [(5000, ["-100", "4899"])]
+    sparse = "SELECT n_distinct FROM pg_stats WHERE tablename = 'facts' AND attname IN ('far', 's') ORDER BY attname"
+    assert [n for (n,) in session.execute(sparse)] == pytest.approx([1000, 100_003], rel=0.2)
     ((plan,),) = session.execute("EXPLAIN (COSTS true) SELECT id FROM facts WHERE k >= 0 AND k < 500")
     assert int(re.search(r"rows=(\d+)", plan)[1]) == pytest.approx(ROWS / 10, rel=0.1)
 

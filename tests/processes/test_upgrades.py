@@ -4,7 +4,7 @@
 writes; of ``nodes_3`` the primary of table ``t`` has flushed five rows that were in flight: its replica lacks them, and its manifest has a
 ``local_checkpoint`` lower than ``max_seq_no``. ``nodes_4`` is a single node with a resized and published table, retention, sequences and
 PostgreSQL's types; ``nodes_5`` is one with a disabled subscription, and its repository; ``nodes_6`` has what CREATE TYPE,
-FUNCTION, SERVER and BLOB TABLE make, and an index of vectors. All were killed.
+FUNCTION, SERVER and BLOB TABLE make, and an index of vectors; ``nodes_7`` has sketches of distinct values. All were killed.
 """
 
 from __future__ import annotations
@@ -129,3 +129,17 @@ def test_types_functions_servers_blobs_and_vector_indexes_are_all_there(tmp_path
         assert node.sql("SELECT foreign_table_name FROM information_schema.foreign_tables")["rows"] == [["f"]]
         assert request(node, "GET", f"/_blobs/b/{hashlib.sha1(b'kept').hexdigest()}") == (200, b"kept")
         assert node.sql("SELECT id FROM v WHERE knn_match(v, [7.1], 1)")["rows"] == [[7]]
+
+
+def test_stored_sketches_are_counted_together_with_new_ones(tmp_path: Path) -> None:
+    """The same values once more are no new ones, unless the hash has changed."""
+    cluster, _ = _cluster_of(FIXTURES / "nodes_7.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    with cluster:
+        wait_until_green(node)
+        assert node.sql("SELECT count(*), count(DISTINCT s), max(n) FROM t")["rows"] == [[5000, 1000, 999_000]]
+        node.sql("INSERT INTO t SELECT * FROM t")
+        node.sql("REFRESH TABLE t")
+        counts = node.sql("SELECT n_distinct FROM pg_stats WHERE tablename = 't'")["rows"]
+        assert [count for (count,) in counts] == pytest.approx([1000, 1000], rel=0.2)

@@ -191,7 +191,8 @@ class _Narrowing:
     def _promises(self, join: Join, side: Relation, targets: Sequence[int]) -> bool:
         """Whether the side is small, lacks rows that the other may refer to, and leaving those out saves more than it costs.
 
-        The engine finds partners as fast as a filter does. So it pays where rows are grouped before the join, or have to be decoded.
+        The engine finds partners as fast as a filter does. So it pays where rows are grouped before the join, or have to be decoded, or
+        where the join is checked for a stop after every batch.
         """
         if self._steps.is_forced or join.likely_rows is None or min(join.likely_rows) > limits.EARLY_ROWS_MAX:
             return self._steps.is_forced
@@ -205,7 +206,7 @@ class _Narrowing:
             for leaf in nodes(node)
             if isinstance(leaf, ExchangeInput)
         }
-        return any(number in grouped or self._steps.is_large(number) for number in targets)
+        return not join.follows_key or any(number in grouped or self._steps.is_large(number) for number in targets)
 
     def _leaves_rows_out(self, step: Relation) -> bool:
         return isinstance(step, Filter | Limit) or (isinstance(step, ExchangeInput) and step.phase in self._filtered)

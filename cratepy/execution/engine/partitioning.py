@@ -14,25 +14,18 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.storage import columns
+from cratepy.storage.bulk_hashing import mixed
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
-_SHIFT: Final = np.uint64(31)
 
 
 def hashes(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, Any]:
     """A 64-bit hash for each row; ``keys`` are positions of columns."""
     total = np.zeros(batch.num_rows, dtype=np.uint64)
     for key in keys:
-        total = _mixed((total * _MULTIPLIER) ^ _column_hashes(batch.column(key)))
+        total = mixed((total * _MULTIPLIER) ^ _column_hashes(batch.column(key)))
     return total
-
-
-def _mixed(values: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
-    """The finalizer of splitmix64."""
-    values = (values ^ (values >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
-    values = (values ^ (values >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
-    return values ^ (values >> _SHIFT)
 
 
 def _column_hashes(array: Any) -> np.ndarray[Any, Any]:
@@ -59,13 +52,13 @@ def _column_hashes(array: Any) -> np.ndarray[Any, Any]:
 
 
 def _fixed(array: Any) -> np.ndarray[Any, Any]:
-    return _mixed(array.to_numpy(zero_copy_only=False).astype(np.int64).view(np.uint64))
+    return mixed(array.to_numpy(zero_copy_only=False).astype(np.int64).view(np.uint64))
 
 
 def _floating(array: Any) -> np.ndarray[Any, Any]:
     values = array.cast(pa.float64()).fill_null(0.0).to_numpy(zero_copy_only=False) + 0.0
     values = np.where(np.isnan(values), np.nan, values)
-    return _mixed(values.view(np.uint64))
+    return mixed(values.view(np.uint64))
 
 
 def _objects(array: Any) -> np.ndarray[Any, Any]:

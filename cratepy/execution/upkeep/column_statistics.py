@@ -15,27 +15,35 @@ from cratepy import limits
 from cratepy.model.arrow import MS_PER_DAY
 from cratepy.model.statistics import ColumnStatistics
 from cratepy.storage.encoding import Encoding, Piece
+from cratepy.storage.segment import Segment
 from cratepy.storage.shard import Shard
+from cratepy.storage.sketches import distinct_count
 
 _T = TypeVar("_T")
 _FLAGS: Final = 4
+#: A sketch that counts this share of all there can be says that all are there: two standard errors.
+_SURE: Final = 0.87
 
 
-def column_statistics(shards: Sequence[Shard], source: str) -> ColumnStatistics | None:
-    segments = _sample([segment for shard in _sample(shards) for segment in shard.segments()])
-    blocks = _sample([block for segment in segments for block in _sample(segment.blocks)])
+def column_statistics(shards: Sequence[Shard], source: str, table_rows: int | None = None) -> ColumnStatistics | None:
+    """``table_rows``: of all nodes, if they are known."""
+    all_segments = [segment for shard in _sample(shards) for segment in shard.segments()]
+    blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])
     pieces = [(piece, block.row_count) for block in blocks if (piece := block.described(source))]
     if not pieces:
         return None
     rows = sum(block.row_count for block in blocks)
     filled = [(piece, count - piece.null_count) for piece, count in pieces if piece.null_count < count]
     distinct = _distinct(*max(filled, key=lambda pair: pair[1])) if filled else 0.0
+    sketched = _sketched(all_segments, source, table_rows or sum(segment.rows for segment in all_segments))
+    distinct = sketched or distinct
     ends = [end for piece, _ in filled for end in (piece.minimum, piece.maximum)]
     numbers = [end for end in ends if isinstance(end, int | float) and math.isfinite(end)]
     bounds = (min(numbers), max(numbers)) if numbers else None
     if bounds and isinstance(bounds[0], int):
         is_date = any(block.schema.field(source).type == pa.date32() for block in blocks[-1:] if block.has(source))
-        distinct = min(distinct, (bounds[1] - bounds[0]) // (MS_PER_DAY if is_date else 1) + 1)
+        span = (bounds[1] - bounds[0]) // (MS_PER_DAY if is_date else 1) + 1
+        distinct = span if distinct > span * (_SURE if sketched else 1) else distinct
     return ColumnStatistics(
         bounds=bounds,
         null_share=1 - sum(count for _, count in filled) / rows,
@@ -44,8 +52,22 @@ def column_statistics(shards: Sequence[Shard], source: str) -> ColumnStatistics 
     )
 
 
+def _sketched(segments: Sequence[Segment], source: str, table_rows: int) -> float | None:
+    """By the sketches, if most blocks have one. Rows that were not looked at bring the more new values, the fewer repeat in the others."""
+    blocks = _sample(
+        [block for segment in segments for block in _sample(segment.blocks, limits.SKETCHES_MAX)], limits.SKETCHES_MAX
+    )
+    pieces = [(piece, block.row_count) for block in blocks if (piece := block.described(source)) and piece.sketch]
+    rows = sum(count for _, count in pieces)
+    if 2 * rows <= sum(block.row_count for block in blocks):
+        return None
+    seen = distinct_count([piece.sketch for piece, _ in pieces])
+    share = seen / (rows - sum(piece.null_count for piece, _ in pieces))
+    return math.inf if share > _SURE else round(seen * max(1, table_rows / rows) ** share)
+
+
 def _distinct(piece: Piece, values: int) -> float:
-    """A dictionary that is short for its block has nearly all values of the column; a long one has few of them."""
+    """Without sketches. A dictionary that is short for its block has nearly all values of the column; a long one has few of them."""
     if (
         isinstance(piece.minimum, str)
         and isinstance(piece.maximum, str)
@@ -59,7 +81,6 @@ def _distinct(piece: Piece, values: int) -> float:
     return round(piece.count / (1 - (piece.count / values) ** 2))
 
 
-def _sample(items: Sequence[_T]) -> Sequence[_T]:
+def _sample(items: Sequence[_T], count: int = limits.STATISTICS_SAMPLE) -> Sequence[_T]:
     """Evenly spaced, with the first and the last."""
-    count = limits.STATISTICS_SAMPLE
     return items if len(items) <= count else [items[i * (len(items) - 1) // (count - 1)] for i in range(count)]

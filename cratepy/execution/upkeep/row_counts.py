@@ -96,7 +96,9 @@ class RowCounts:
     def statistics(self, table_uuid: str, source: str) -> ColumnStatistics | None:
         state = self._cluster.state
         parts = set(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
-        return column_statistics([shard for shard in self._store.shards() if shard.table_uuid in parts], source)
+        return column_statistics(
+            [shard for shard in self._store.shards() if shard.table_uuid in parts], source, self._total(table_uuid)
+        )
 
     def _looked_up(self, table_uuid: str) -> int | None:
         rows = self._total(table_uuid)
