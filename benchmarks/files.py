@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import tempfile
 import time
 from functools import partial
@@ -35,9 +36,11 @@ def run() -> list[Claim]:
             def theirs(sql: str) -> Any:
                 return duckdb.sql(sql).fetchall()
 
-            for kind in ("parquet", "csv"):
-                sql = QUERY.format(kind, directory, "usual")
-                claims.append(compared(f"read_{kind}", partial(rows, sql), partial(theirs, sql), aim=1.5))
+            for kind, (size, count) in itertools.product(
+                ("parquet", "csv"), {"usual": ROWS, "large": 10 * ROWS}.items()
+            ):
+                sql, name = QUERY.format(kind, directory, size), f"read_{kind}, {count:,} rows"
+                claims.append(compared(name, partial(rows, sql), partial(theirs, sql), aim=1.5))
             rows(f"CREATE TABLE t AS SELECT value FROM read_parquet('{directory}/usual.parquet')")
             for language, source in FUNCTIONS.items():
                 rows(f"CREATE OR REPLACE FUNCTION f(double) RETURNS double LANGUAGE {language} AS '{source}'")

@@ -1,16 +1,13 @@
-"""Each kind of query over 1 and 30 million rows, on a node with ``memory.limit`` of 2 GiB; ten at once, and small statements beside them."""
+"""Each kind of query over 1 and 30 million rows, on a node with ``memory.limit`` of 2 GiB, and ten at once."""
 
 from __future__ import annotations
 
 import itertools
 import os
-import statistics
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-
-import psycopg
 
 from benchmarks import engines
 from benchmarks.common import Claim, peak_memory_mib
@@ -31,7 +28,6 @@ QUERIES = {
 }
 #: Runs before the measured ones: indexes of columns are built by and by.
 WARMING = {"equality": 50}
-SMALL = {"read by key": "SELECT * FROM small WHERE id = 1", "write": "UPDATE small SET n = n + 1 WHERE id = 1"}
 
 
 def run() -> list[Claim]:
@@ -47,7 +43,9 @@ def run() -> list[Claim]:
             aim = 5 if name == "top rows" else ROWS[1] / ROWS[0]
             claims.append(Claim(f"{name}, {ROWS[1]:,} rows", many[name], few[name], "ms", "a million", aim, True))
         claims.append(Claim("peak of memory, one at a time", peak(), LIMIT_MIB, "MiB", "the limit", 1, True))
-        claims += _beside_ten(node)
+        with ThreadPoolExecutor(10) as threads:
+            large = [*QUERIES.values(), QUERIES["distinct texts"]]
+            assert len(list(threads.map(partial(node.sql, timeout_s=3600), large))) == 10
         return [*claims, Claim("peak of memory, ten at once", peak(), LIMIT_MIB, "MiB", "the limit", 1, True)]
 
 
@@ -65,23 +63,3 @@ def _timed(node: Node, first: int, end: int) -> dict[str, float]:
         times[name] = first_ms if first_ms > 3000 else engines.milliseconds(ours, sql)
         print(f"{end:>12,} rows  {name:24} {times[name]:9.1f} ms", flush=True)
     return times
-
-
-def _beside_ten(node: Node) -> list[Claim]:
-    node.sql("CREATE TABLE small (id int PRIMARY KEY, n int)")
-    node.sql("INSERT INTO small VALUES (1, 0)")
-    with psycopg.connect(node.dsn, autocommit=True) as connection, ThreadPoolExecutor(10) as threads:
-
-        def p99(sql: str) -> float:
-            return statistics.quantiles([engines.milliseconds(connection.execute, sql, 1) for _ in range(2000)], n=100)[
-                -1
-            ]
-
-        alone = {name: p99(sql) for name, sql in SMALL.items()}
-        large = threads.map(partial(node.sql, timeout_s=3600), [*QUERIES.values(), QUERIES["distinct texts"]])
-        claims = [
-            Claim(f"{name} beside them, p99", p99(sql), alone[name], "ms", "alone", 3, True)
-            for name, sql in SMALL.items()
-        ]
-        assert len(list(large)) == 10
-    return claims

@@ -182,7 +182,8 @@ class _Narrowing:
         ):
             batches = await self._steps.rows(sides[built])
             if batches is not None:
-                sides[built] = self._steps.leaf(FragmentInput(output_columns(sides[built]), [batches]))
+                sides[built] = kept = self._steps.leaf(FragmentInput(output_columns(sides[built]), [batches]))
+                self._filtered.add(kept.phase)
                 for key, number, column in targets:
                     await self._keep_partners([batch[f"c{key}"] for batch in batches], number, column)
         sides[1 - built] = await self.narrowed(sides[1 - built])

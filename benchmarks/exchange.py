@@ -1,0 +1,49 @@
+"""What three nodes would gain on three machines: the processor time of the busiest beside that of a single node, and the bytes between them."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from pathlib import Path
+
+import psutil
+
+from benchmarks import clicks, engines, hits
+from benchmarks.common import Claim
+from demo.processes import Cluster
+
+RUNS = 5
+QUERIES = {
+    **{name: clicks.QUERIES[name] for name in ("pattern", "lengths", "users", "long texts")},
+    "join with a small table": "SELECT r.name, count(*), sum(length(url)) FROM hits JOIN regions r ON r.id = regionid GROUP BY 1",
+    "join of large tables": "SELECT count(*), sum(a.age + b.age) FROM hits a JOIN hits b ON a.watchid = b.watchid",
+}
+
+
+def run() -> list[Claim]:
+    alone, spread = _measured(1), _measured(3)
+    return [
+        Claim(f"{name}, CPU of the busiest", spread[name], alone[name], "ms", "one node", 0.5, True) for name in QUERIES
+    ]
+
+
+def _measured(size: int) -> dict[str, float]:
+    with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=size) as cluster:
+        first, found = cluster.nodes[0], {}
+        first.sql(hits.create_table(options="CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 0)").lower())
+        first.sql(f"COPY hits FROM '{clicks.file_of(clicks.ROWS)}'", timeout_s=3600)
+        first.sql("CREATE TABLE regions AS SELECT DISTINCT regionid AS id, 'land ' || regionid % 50 AS name FROM hits")
+        first.sql("OPTIMIZE TABLE hits, regions", timeout_s=3600)
+        ours, processes = (
+            engines.cratepy(first),
+            [psutil.Process(node.process.pid) for node in cluster.nodes if node.process],
+        )
+        for name, sql in QUERIES.items():
+            engines.milliseconds(ours, sql)
+            before = [sum(process.cpu_times()[:2]) for process in processes]
+            engines.milliseconds(ours, sql, RUNS)
+            spent = [(sum(p.cpu_times()[:2]) - then) * 1000 / RUNS for p, then in zip(processes, before, strict=True)]
+            sent = sum(map(int, re.findall(r"sent=(\d+)", ours(f"EXPLAIN ANALYZE {sql}")[-1][0])))
+            print(f"{name:26} CPU {', '.join(f'{ms:.0f}' for ms in spent)} ms; {sent:,} bytes sent", flush=True)
+            found[name] = max(spent)
+        return found
