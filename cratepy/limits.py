@@ -731,6 +731,8 @@ BLOB_PART_BYTES: Final = 256 * KIB
 
 #: Shards, segments and blocks that the statistics of a column are made of.
 STATISTICS_SAMPLE: Final = 32
+#: More groups than these, by the statistics, are merged on all nodes instead of on the handler.
+GATHERED_GROUPS_MAX: Final = 100_000
 #: Blocks whose sketches are put together for one column.
 SKETCHES_MAX: Final = 512
 #: An OR with more conditions in its branches is not taken apart.

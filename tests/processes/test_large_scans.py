@@ -1,12 +1,15 @@
 """Tables of many blocks: every way that reads less gives DuckDB's answer, and does read less."""
 
+import os
 import re
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import duckdb
 import psycopg
 import pytest
 
+from cratepy import limits
 from demo.answers import difference
 from demo.processes import Cluster, polls
 
@@ -205,6 +208,32 @@ def test_a_small_limit_spills(session, duck, sql):
     session.execute(f'SET "memory.operation_limit" = {12 * 2**20}')
     assert session.execute(sql).fetchall() == duck.execute(sql).fetchall()
     assert figure(session, sql, "spilled") > 0
+
+
+def test_groups_that_are_stopped_while_they_spill_leave_no_file_and_no_turn(node, session):
+    def spill_files():
+        return [
+            link for fd in Path(f"/proc/{node.process.pid}/fd").iterdir() if "/0/tmp/" in (link := os.path.realpath(fd))
+        ]
+
+    session.execute("SET closed_access_paths = 'in_memory'")
+    slow = "SELECT count(*) FROM (SELECT initcap(s || id), id FROM facts GROUP BY 1, 2) g"
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(session.execute, slow)
+        assert any(spill_files() for _ in polls(30))
+        session.cancel()
+        assert isinstance(running.exception(), psycopg.errors.QueryCanceled)
+    assert any(not spill_files() for _ in polls(10))
+    assert session.execute(MANY_GROUPS).fetchall() == [(ROWS - ROWS // 97, 1)]
+
+
+def test_the_engines_threads_yield_to_the_others(node):
+    node.sql(MANY_GROUPS)
+    threads = Path(f"/proc/{node.process.pid}/task").iterdir()
+    engines = [int(one.name) for one in threads if (one / "comm").read_text().startswith("tokio-rt")]
+    own = os.getpriority(os.PRIO_PROCESS, node.process.pid)
+    assert own == os.getpriority(os.PRIO_PROCESS, 0)
+    assert max(os.getpriority(os.PRIO_PROCESS, one) for one in engines) == min(own + limits.ENGINE_NICENESS, 19)
 
 
 def test_what_cannot_spill_names_limit_and_setting(session):

@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.errors import CircuitBreaking
 from cratepy.execution.access.sources import leaves
 from cratepy.execution.batches import batch_bytes, compact
 from cratepy.execution.cpu import Workers
@@ -31,11 +32,14 @@ from cratepy.model.relations import (
     Apply,
     ExchangeInput,
     Filter,
+    Join,
     Limit,
     Project,
+    ProjectSet,
     RecursiveQuery,
     Relation,
     Sort,
+    TableFunction,
     children,
     output_columns,
     with_children,
@@ -52,7 +56,11 @@ def spillable_grouping(relation: Relation) -> Aggregation | None:
     """An aggregation that can be done in parts, with no such one below it."""
     if any(isinstance(node, Apply | RecursiveQuery) for node in nodes(relation)):
         return None
-    found = [node for node in nodes(relation) if isinstance(node, Aggregation) and _hashed_keys(node)]
+    found = [
+        node
+        for node in nodes(relation)
+        if isinstance(node, Aggregation) and _hashed_keys(node) and not any(map(_multiplies, nodes(node)))
+    ]
     return found[-1] if found else None
 
 
@@ -103,6 +111,11 @@ class SpilledGroups:
                         if batch.num_rows:
                             await part.add(batch)
                     held, size = [], 0
+                    if sum(part.file_bytes for part in parts) > limits.EXCHANGE_FILE_BYTES_MAX:
+                        raise CircuitBreaking(
+                            f"[groups] Data too large: their rows would need more than the limit of [{limits.EXCHANGE_FILE_BYTES_MAX}b] on disk "
+                            "(they do not fit the memory: see the setting memory.limit)"
+                        )
                 if item is None:
                     return [part for part in parts if part.file_bytes]
 
@@ -111,6 +124,13 @@ class SpilledGroups:
             while item := await stream.receive():
                 # Else it would keep all texts of its part's groups.
                 await groups.add(await self._workers.compute(compact, item[1]))
+
+
+def _multiplies(operator: Relation) -> bool:
+    """Whether it may give far more rows than it reads: the disk would have to hold them all, however few their groups."""
+    if isinstance(operator, Join):
+        return not operator.follows_key and operator.kind not in ("semi", "anti")
+    return isinstance(operator, ProjectSet | TableFunction)
 
 
 def _hashed_keys(grouping: Aggregation) -> tuple[int, ...]:

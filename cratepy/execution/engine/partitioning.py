@@ -18,6 +18,7 @@ from cratepy.storage.bulk_hashing import mixed
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
+_SAMPLE_ROWS: Final = 1_024
 
 
 def hashes(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, Any]:
@@ -82,7 +83,7 @@ def partitioned(batch: pa.RecordBatch, keys: tuple[int, ...], count: int) -> lis
     """The non-empty partitions of a batch, rows in their order."""
     if count == 1 or batch.num_rows == 0:
         return [(0, batch)] if batch.num_rows else []
-    targets = (hashes(batch, keys) % np.uint64(count)).astype(np.int64)
+    targets = (hashes(batch, keys) % np.uint64(count)).astype(np.uint16)  # So narrow, they are sorted by radix.
     order = np.argsort(targets, kind="stable")
     bounds: Any = np.searchsorted(targets[order], np.arange(count + 1))
     found: list[tuple[int, pa.RecordBatch]] = []
@@ -109,8 +110,10 @@ def take(array: Any, rows: np.ndarray[Any, Any]) -> Any:
 
 
 def _texts(array: Any) -> np.ndarray[Any, Any]:
-    """Each distinct text is hashed once: keys repeat, and a Python call per row costs three times as much."""
-    encoded = array.cast(pa.binary()).dictionary_encode()
-    distinct = encoded.dictionary.to_pylist()
-    digests = np.fromiter(map(xxhash.xxh64_intdigest, (*distinct, b"")), dtype=np.uint64, count=len(distinct) + 1)
-    return digests[encoded.indices.fill_null(len(distinct)).to_numpy()]
+    """Where keys repeat each is hashed once: a Python call for a row costs three times as much as finding its like."""
+    texts = array.cast(pa.binary()).fill_null(b"")
+    sample = texts[:_SAMPLE_ROWS]
+    encoded = texts.dictionary_encode() if 2 * len(sample.unique()) <= len(sample) else None
+    hashed = (texts if encoded is None else encoded.dictionary).to_pylist()
+    digests = np.fromiter(map(xxhash.xxh64_intdigest, hashed), dtype=np.uint64, count=len(hashed))
+    return digests if encoded is None else digests[encoded.indices.to_numpy()]

@@ -1,8 +1,8 @@
 """Where an aggregation runs.
 
 Rows that are together, or partitioned by the group keys already, are aggregated where they are. Otherwise each node
-aggregates its own rows first and the parts are merged: on the handler, or, if there may be many groups (a large input, or a
-DISTINCT of unknown size), partitioned by the keys over the nodes that made them. An aggregate that cannot be computed in
+aggregates its own rows first and the parts are merged: on the handler, or, if there may be many groups (a large input, many by the
+statistics, or a DISTINCT of unknown size), partitioned by the keys over the nodes that made them. An aggregate that cannot be computed in
 parts gets its rows unaggregated, partitioned unless they are surely few.
 """
 
@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from cratepy import limits
 from cratepy.functions.split import split_aggregate
 from cratepy.model.expressions import Aggregate, Column
 from cratepy.model.relations import Aggregation, Item, Project
 from cratepy.records import dataclass
 from cratepy.sql.plan.fragments import Fragment, Workshop, computed, grown, is_partitionable
+from cratepy.sql.plan.likely_rows import likely_rows
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +38,10 @@ def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, shop: W
         is_few = shop.estimates.is_small(aggregation.child)
         return _unsplit(aggregation, fragment, shop, keys=() if is_few else keys)
     # DISTINCT often keeps most of its rows; aggregates are asked for because they do not.
-    is_many = shop.estimates.is_large(aggregation.child)
+    is_many = (
+        shop.estimates.is_large(aggregation.child)
+        or (likely_rows(aggregation, shop.estimates) or 0) > limits.GATHERED_GROUPS_MAX
+    )
     is_many = is_many or not (aggregation.aggregates or shop.estimates.is_small(aggregation.child))
     return _in_parts(aggregation, fragment, parts, shop, keys=keys if is_many else ())
 
