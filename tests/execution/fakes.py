@@ -192,6 +192,7 @@ class FakeEngine:
         *,
         partition_by: tuple[int, ...] = (),
         partition_count: int = 1,
+        tells_of_groups: bool = False,
     ) -> FakeFragment:
         self.opened.append(relation)
         return FakeFragment(self._items(relation, inputs, partition_by, partition_count), self.gate)

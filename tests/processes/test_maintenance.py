@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from demo.processes import Cluster, Node, SqlError
+from tests.processes.test_copies import wait_until_green
 
 
 def _value(node: Node, statement: str) -> object:
@@ -57,6 +58,7 @@ def test_shards_and_segments_tell_what_was_done_with_them(cluster: Cluster) -> N
     node.sql(
         "CREATE TABLE told (id INTEGER PRIMARY KEY, a TEXT) CLUSTERED INTO 3 SHARDS WITH (codec = 'best_compression')"
     )
+    wait_until_green(node)  # A replica that begins after OPTIMIZE has a segment that is not flushed.
     values = ", ".join(f"({i}, '{'text ' * 20}')" for i in range(600))
     node.sql(f"INSERT INTO told VALUES {values}")
     shards = "FROM sys.shards WHERE table_name = 'told' AND primary"

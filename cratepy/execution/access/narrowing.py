@@ -252,11 +252,8 @@ class _Narrowing:
         assert isinstance(column, Column)
         source = next(one.source for one in parts[0].columns if one.id == column.id)
         best = partial(_best_rank, source=source, key=key)
-        rest, winners, at_once = (
-            await self._steps.workers.compute(lambda: sorted(parts, key=best)),
-            list[BlockRows](),
-            4,
-        )
+        rest = await self._steps.workers.compute(lambda: sorted(parts, key=best))
+        winners, at_once = list[BlockRows](), 4
         while len(rest) > at_once and (at_once < len(parts) // 4 or self._steps.is_forced):
             winners, rest = list(await self._chosen(step, winners + rest[:at_once])), rest[at_once:]
             if row_count(winners) == count:

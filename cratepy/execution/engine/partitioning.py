@@ -83,7 +83,9 @@ def partitioned(batch: pa.RecordBatch, keys: tuple[int, ...], count: int) -> lis
     """The non-empty partitions of a batch, rows in their order."""
     if count == 1 or batch.num_rows == 0:
         return [(0, batch)] if batch.num_rows else []
-    targets = (hashes(batch, keys) % np.uint64(count)).astype(np.uint16)  # So narrow, they are sorted by radix.
+    targets = (hashes(batch, keys) % np.uint64(count)).astype(
+        np.min_scalar_type(count)
+    )  # Narrow ones are sorted by radix.
     order = np.argsort(targets, kind="stable")
     bounds: Any = np.searchsorted(targets[order], np.arange(count + 1))
     found: list[tuple[int, pa.RecordBatch]] = []

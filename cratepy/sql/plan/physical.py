@@ -97,7 +97,7 @@ def plan_query(
         for s in optimized.subqueries
     )
     plan = msgspec.structs.replace(phases_of(optimized.relation, columns), subplans=subplans, tables=tables)
-    return with_shared_groups(plan)
+    return with_shared_groups(plan, estimates)
 
 
 def distribute(relation: Relation, shop: Workshop) -> Fragment:

@@ -9,14 +9,17 @@ from typing import Any
 import msgspec
 import xxhash
 
+from cratepy import limits
 from cratepy.model.expressions import Column, SubqueryValue
 from cratepy.model.plan import Phase, QueryPlan
 from cratepy.model.relations import Aggregation, Item, OutputColumn, Relation, Scan, ScanColumn, children, with_children
+from cratepy.sql.plan.estimates import Estimates
+from cratepy.sql.plan.likely_rows import likely_rows
 from cratepy.sql.plan.volatility import gives_same_rows_again
 from cratepy.sql.plan.walk import expressions_of, nodes, operators, outer_references
 
 
-def with_shared_groups(plan: QueryPlan) -> QueryPlan:
+def with_shared_groups(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
     """The plan and those of its subqueries, with ``shared`` set in the outermost aggregations that repeat."""
     found = [
         (operator, phase)
@@ -27,7 +30,9 @@ def with_shared_groups(plan: QueryPlan) -> QueryPlan:
     ]
     if len(found) < 2:
         return plan
-    digests = {id(operator): _digest(operator, phase) for operator, phase in found if _may_be_shared(operator)}
+    digests = {
+        id(operator): _digest(operator, phase) for operator, phase in found if _may_be_shared(operator, estimates)
+    }
     counts = Counter(digests.values())
 
     def marked(relation: Relation) -> Relation:
@@ -43,8 +48,8 @@ def with_shared_groups(plan: QueryPlan) -> QueryPlan:
     return with_marks(plan) if max(counts.values(), default=0) > 1 else plan
 
 
-def _may_be_shared(groups: Aggregation) -> bool:
-    """Whether its rows follow from shards and the statement's parameters alone."""
+def _may_be_shared(groups: Aggregation, estimates: Estimates) -> bool:
+    """Whether its rows follow from shards and the statement's parameters alone, and are likely few enough to be kept."""
     below = list(operators(groups))
     parts = (part for operator in below for expression in expressions_of(operator) for part in nodes(expression))
     return (
@@ -52,6 +57,7 @@ def _may_be_shared(groups: Aggregation) -> bool:
         and not any(isinstance(part, SubqueryValue) for part in parts)
         and not outer_references(groups)
         and gives_same_rows_again(groups)
+        and (likely_rows(groups, estimates) or 0) <= limits.EARLY_ROWS_MAX
     )
 
 
