@@ -61,7 +61,7 @@ QUERIES = {
     "lengths": _top("counterid", more="avg(length(url)) AS a"),
     "regexp_replace": _top("regexp_replace(referer, '/[^/]*$', '')", "referer <> ''"),
     "hosts of referers": _top(
-        "regexp_replace(referer, '^https?://(?:www\\.)?([^/]+)/.*$', '$1')",
+        "split_part(referer, '/', 3)",
         "referer <> ''",
         more="avg(length(referer)) AS a, min(referer) AS r",
     ),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -11,7 +12,7 @@ import trio
 
 from cratepy import limits
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.inputs import ParquetFiles
+from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.outside import Outside
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.external import FileCall, FileTable
@@ -70,16 +71,19 @@ class ExternalData:
         else:
             await (await self.foreign()).read(scan, scan.origin, context, take)
 
-    async def parquet_files(self, scan: ExternalScan, context: StatementContext) -> ParquetFiles | None:
-        """The files of a scan, if the engine may decode them itself."""
-        is_whole = isinstance(scan.origin, FileTable) and scan.limit is None and scan.columns
-        if not is_whole or not is_open(AccessPath.PARQUET_DECODING, context.settings):
+    async def for_engine(
+        self, scan: ExternalScan, context: StatementContext, *, is_scanned_once: bool
+    ) -> ParquetFiles | FileChunks | None:
+        """The files of a scan, if the engine's threads may read them."""
+        if not isinstance(scan.origin, FileTable) or scan.limit is not None or not scan.columns:
+            return None
+        if not is_open(AccessPath.FILES_IN_ENGINE, context.settings):
             return None
         from cratepy.execution.files.scans import FileScan
 
-        assert isinstance(scan.origin, FileTable)
-        found: ParquetFiles | None = await self._in_thread(
-            FileScan(scan, scan.origin, context, self._outside).parquet_files
+        files = FileScan(scan, scan.origin, context, self._outside)
+        found: ParquetFiles | FileChunks | None = await self._in_thread(
+            partial(files.for_engine, is_scanned_once=is_scanned_once)
         )
         return found
 

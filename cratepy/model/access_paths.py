@@ -63,8 +63,8 @@ class AccessPath(StrEnum):
     WHOLE_SCANS = "whole_scans"
     #: Groups and joins are tried in memory first. Closed: rows to be grouped go through files, and joins sort and merge.
     IN_MEMORY = "in_memory"
-    #: Parquet files that are grouped or sorted are decoded by the engine. Closed: by the reader of COPY FROM.
-    PARQUET_DECODING = "parquet_decoding"
+    #: Local files whose rows are grouped or sorted are read by the engine's threads. Closed: all rows are read first.
+    FILES_IN_ENGINE = "files_in_engine"
     #: The sizes of tables decide where rows travel and which join comes first. Closed: every table may be large.
     TABLE_SIZES = "table_sizes"
     #: A search reads the copy of each shard that is nearest, or that spreads the work. Closed: the primary.

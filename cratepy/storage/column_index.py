@@ -16,13 +16,14 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.model import compute as pc
 from cratepy.storage.cells import CellReader
-from cratepy.storage.encoding import is_fixed
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.scanning import LiveBlock
 from cratepy.storage.stored import SegmentDamaged
 
 #: An index serves if it leaves at most one row in so many.
 _SELECTIVE: Final = 64
+#: Sorting a block takes twenty times as long as scanning it, so several scans share the work.
+_SCANS_TO_BUILD: Final = 8
 _NOTE_BYTES: Final = 256
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.uint16)
 assert limits.SEGMENT_BLOCK_ROWS <= 2**16
@@ -31,11 +32,11 @@ assert limits.SEGMENT_BLOCK_ROWS <= 2**16
 class IndexSearch:
     """The searches of one scan."""
 
-    def __init__(self, ranges: Sequence[ColumnRange], *, is_forced: bool = False) -> None:
-        """``is_forced``: indexes are built at once, and used however many rows they leave."""
+    def __init__(self, ranges: Sequence[ColumnRange], *, blocks: int, is_forced: bool = False) -> None:
+        """``blocks``: how many the scan has. ``is_forced``: indexes are built at once, and used however many rows they leave."""
         bounded = [one for one in ranges if one.minimum is not None or one.maximum is not None]
         self._ranges = sorted(bounded, key=lambda one: one.minimum != one.maximum)
-        self._builds = limits.INDEX_BUILDS_MAX
+        self._builds = min(max(2, blocks // _SCANS_TO_BUILD), limits.INDEX_BUILDS_MAX)
         self._is_forced = is_forced
         self._name = object()
 
@@ -92,12 +93,7 @@ def _seems_common(spans: Sequence[tuple[Any, Any]], read: CellReader, rows: int)
 
 
 def _order(column: pa.Array) -> tuple[memoryview, int]:
-    if is_fixed(column.type) and not column.null_count:
-        found = column.to_numpy(zero_copy_only=False)
-        # Five times as fast as Arrow's sort, which is stable. numpy has that speed for numbers only, not for times.
-        places = (found.view(np.int64) if found.dtype.kind == "M" else found).argsort().astype(np.uint16)
-    else:
-        places = pc.array_sort_indices(column)[: len(column) - column.null_count].to_numpy().astype(np.uint16)
+    places = pc.array_sort_indices(column)[: len(column) - column.null_count].to_numpy().astype(np.uint16)
     return memoryview(places), places.nbytes + _NOTE_BYTES
 
 

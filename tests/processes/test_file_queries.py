@@ -80,7 +80,7 @@ def _both_ways(node, sql):
     with psycopg.connect(node.dsn, autocommit=True) as connection:
         rows = repr(connection.execute(sql).fetchall())
         is_decoded = "Read: rows=" in str(connection.execute(f"EXPLAIN ANALYZE {sql}").fetchall())
-        connection.execute("SET closed_access_paths = 'parquet_decoding'")
+        connection.execute("SET closed_access_paths = 'files_in_engine'")
         assert repr(connection.execute(sql).fetchall()) == rows
     return rows, is_decoded
 
@@ -115,6 +115,17 @@ def test_the_engine_decodes_parquet_as_the_general_reader_does(node, tmp_path, n
         assert _both_ways(node, sql)[0] != "[]"
     joined = f"SELECT count(a.v) FROM read_parquet('{tmp_path}/*') a, generate_series(1, 10000)"
     assert _both_ways(node, joined)[1] is is_for_engine
+
+
+def test_large_text_files_are_grouped_as_they_are_read(node, tmp_path):
+    lines = "".join(f"{n},site {n % 7},{'x' * 40}\n" for n in range(200_000))
+    (tmp_path / "a.csv").write_text(f"n,site,more\n{lines}")
+    sql = f"SELECT site, count(*), sum(n) FROM read_csv('{tmp_path}/*.csv') GROUP BY 1 ORDER BY 1 LIMIT 1"
+    assert "Read block by block" in str(node.sql(f"EXPLAIN ANALYZE {sql}")["rows"])
+    assert _both_ways(node, sql)[0] == repr([("site 0", 28_572, sum(range(0, 200_000, 7)))])
+    (tmp_path / "b.csv").write_text(f"n,site,more\n{lines}many,site 1,x\n")
+    with pytest.raises(SqlError, match=r"b\.csv: line 200002.*many.*sample_size"):
+        node.sql(sql)
 
 
 def test_parquet_files_of_different_types_or_named_twice_are_read_whole(node, tmp_path):

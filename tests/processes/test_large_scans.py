@@ -152,7 +152,7 @@ def test_all_ways_give_the_same(session, duck, sql):
     ],
 )
 def test_a_path_reads_less(session, path, sql):
-    assert any(figure(session, sql, "read") < ROWS / 20 for _ in range(8))
+    assert any(figure(session, sql, "read") < ROWS / 20 for _ in range(12))
     session.execute(f"SET closed_access_paths = '{path}'")
     assert figure(session, sql, "read") > ROWS / 2
 

@@ -109,10 +109,10 @@ def block_rows(
 ) -> list[BlockRows]:
     """What statistics and indexes leave of a scan. Raises StaleRouting if a shard does not know a column yet."""
     indexed = ranges if is_open(AccessPath.COLUMN_INDEX, context.settings) else ()
-    search, schema = IndexSearch(indexed, is_forced=takes_all_ways(context)), arrow_schema(output_columns(scan))
+    of_shards, schema = [shard.blocks(ranges) for shard in shards], arrow_schema(output_columns(scan))
+    search = IndexSearch(indexed, blocks=sum(map(len, of_shards)), is_forced=takes_all_ways(context))
     found: list[BlockRows] = []
-    for shard in shards:
-        blocks = shard.blocks(ranges)
+    for blocks in of_shards:
         for column in scan.columns if blocks else ():
             if not column.source.startswith("_"):
                 blocks[0].layout.type_of(column.source)

@@ -44,7 +44,8 @@ from cratepy.execution.distributed.spilled_groups import SpilledGroups, spillabl
 from cratepy.execution.distributed.unroutable import node_lost, node_stops, unroutable_error
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
-from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.inputs import FileChunks, FragmentInput
+from cratepy.execution.engine.trees import nodes
 from cratepy.execution.external import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_view import LocalView
@@ -52,9 +53,11 @@ from cratepy.execution.running import run as run_operators
 from cratepy.model.plan import HashPartition, Phase
 from cratepy.model.relations import (
     Aggregation,
+    Apply,
     ExchangeInput,
     ExternalScan,
     Join,
+    RecursiveQuery,
     Relation,
     Scan,
     Sort,
@@ -266,9 +269,12 @@ async def _inputs(
     for leaf in wanted:
         if isinstance(leaf, ExternalScan):
             # Of rows that are only passed on people expect the order of the file, which several threads would lose.
-            files = (
-                await parts.external.parquet_files(leaf, run.plan.context) if _is_aggregated(phase.relation) else None
+            is_alone = len(wanted) == 1 and not any(
+                isinstance(n, Apply | RecursiveQuery) for n in nodes(phase.relation)
             )
+            files = None
+            if _is_aggregated(phase.relation):
+                files = await parts.external.for_engine(leaf, run.plan.context, is_scanned_once=is_alone)
             given = FragmentInput(output_columns(leaf), [], files=files)
             inputs.append(given if files else await _read_external(leaf, run, parts, operation, stack))
         elif isinstance(leaf, ExchangeInput):
@@ -335,7 +341,7 @@ async def _compute(
     """Run the fragment and give its batches to ``take`` until that returns False."""
     context = run.plan.context
     relation, inputs = await narrowed(phase.relation, inputs, context, engine=parts.engine, workers=parts.workers)
-    operation.rows_read = sum(given.row_count for given in inputs)
+    operation.rows_read = sum(given.row_count for given in inputs if not isinstance(given.files, FileChunks))
     partition_by: tuple[int, ...] = ()
     partition_count = 1
     if isinstance(phase.output, HashPartition):

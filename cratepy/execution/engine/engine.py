@@ -22,7 +22,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.decorrelate import without_subqueries
 from cratepy.execution.engine.expressions import Text
-from cratepy.execution.engine.inputs import ROW_MARKER, FragmentInput, Series, bind, unread_bytes
+from cratepy.execution.engine.inputs import ROW_MARKER, FragmentInput, ParquetFiles, Series, bind, unread_bytes
 from cratepy.execution.engine.kernels import BatchTooLarge, Notes, encoded, weighed
 from cratepy.execution.engine.measures import FRAMES
 from cratepy.execution.engine.parquet import register_parquet
@@ -344,10 +344,12 @@ class Engine:
         for number, one in enumerate(inputs):
             if isinstance(one, Series):
                 session.sql(f"CREATE VIEW i{number} AS {_series_sql(one, series_check)}")
-            elif one.files:
+            elif isinstance(one.files, ParquetFiles):
                 register_parquet(session, f"i{number}", one.columns, one.files)
                 is_reusable = False
-            elif (one.unread and unread_bytes(one) > room) or ((way is Way.MERGING or one.is_streamed) and one.columns):
+            elif (one.unread and unread_bytes(one) > room) or (
+                (way is Way.MERGING or one.is_streamed or one.files) and one.columns
+            ):
                 from cratepy.execution.engine.streamed import register_streamed
 
                 may_spill = way is not Way.PARALLEL

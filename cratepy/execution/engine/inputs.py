@@ -8,7 +8,7 @@ here of literal rows and table functions. A scan's filter becomes a Filter: the 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 import pyarrow as pa
@@ -71,6 +71,16 @@ class ParquetFiles:
 
 
 @dataclass(frozen=True, slots=True)
+class FileChunks:
+    """Files that are cut into chunks as they are read; the engine's threads take one each, and parse it. It may scan them only once."""
+
+    #: Gives for each chunk what parses it.
+    chunks: Callable[[], Iterator[Callable[[], pa.RecordBatch]]]
+    #: A guess.
+    row_count: int
+
+
+@dataclass(frozen=True, slots=True)
 class FragmentInput:
     """Rows for one leaf: the columns (fields ``c<id>``) and, for each partition, its batches."""
 
@@ -78,7 +88,7 @@ class FragmentInput:
     partitions: list[list[pa.RecordBatch]]
     #: Instead of the batches.
     unread: Sequence[Unread] = ()
-    files: ParquetFiles | None = None
+    files: ParquetFiles | FileChunks | None = None
     #: The engine is to take one batch at a time, on its own threads, however few they are.
     is_streamed: bool = False
 

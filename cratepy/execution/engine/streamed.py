@@ -7,6 +7,7 @@ The only table that DataFusion pulls from Python in several partitions is a pyar
 from __future__ import annotations
 
 import itertools
+import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -16,7 +17,7 @@ import pyarrow.dataset
 
 from cratepy.execution.batches import compact
 from cratepy.execution.engine.expressions import opaque
-from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.inputs import FileChunks, FragmentInput
 from cratepy.execution.engine.kernels import Notes
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_schema
@@ -29,9 +30,16 @@ def register_streamed(
     """``compacts``: a batch holds only its own texts. The pool charges each for all buffers that it refers to."""
     schema = arrow_schema(given.columns)
 
+    chunks, turn = given.files.chunks() if isinstance(given.files, FileChunks) else None, threading.Lock()
+
+    def next_chunk() -> Callable[[], pa.RecordBatch] | None:
+        with turn:
+            return notes.guarded(next, chunks, None)
+
     def batches(first: int) -> Iterator[pa.RecordBatch]:
+        reads = [part.read for part in given.unread[first::partitions]] if chunks is None else iter(next_chunk, None)
         here = [batch for partition in given.partitions for batch in partition][first::partitions]
-        for whole in itertools.chain(here, (notes.guarded(part.read) for part in given.unread[first::partitions])):
+        for whole in itertools.chain(here, map(notes.guarded, reads)):
             for start in range(0, whole.num_rows, batch_rows):
                 batch = whole.slice(start, batch_rows)
                 yield notes.guarded(compact, batch) if compacts else batch

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
@@ -13,7 +14,7 @@ from cratepy import limits
 from cratepy.errors import ColumnUnknown, CrateError
 from cratepy.execution.access.pruning import column_ranges
 from cratepy.execution.batches import batch_of
-from cratepy.execution.engine.inputs import ParquetFiles
+from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.engine.parquet import decoded_type
 from cratepy.execution.files.blocks import ParsedBlock
 from cratepy.execution.files.cells import read_texts
@@ -37,6 +38,8 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ExternalScan, ScanColumn, output_columns
 from cratepy.model.schema import ColumnDefinition, TableDefinition
 
+#: Rather too few for a row of a file, so that large files are taken for many rows.
+_ROW_BYTES: Final = 8
 _SAMPLE_HINT: Final = " (columns and types were inferred from the first rows; say sample_size => -1 for all)"
 
 
@@ -59,16 +62,31 @@ class FileScan:
             with in_file(file):
                 yield from ((file, chunk) for chunk in read_chunks(file, self._options, self._wanted, self._ranges))
 
-    def parquet_files(self) -> ParquetFiles | None:
-        """The files, if the engine can decode them: Parquet of this machine, whose wanted columns need no conversion."""
+    def for_engine(self, *, is_scanned_once: bool) -> ParquetFiles | FileChunks | None:
+        """Files of this machine as the engine's threads can read them; None if they cannot, or if the files are one chunk anyway."""
+        if any("://" in uri.removeprefix("file://") for uri in self._table.uris):
+            return None
+        files = existing_files(self._table.uris, self._options, self._outside)
+        if not all(file.path for file in files):
+            return None
+        if decoded := self._parquet_files(files):
+            return decoded
+        size = sum(file.size_bytes for file in files)
+        if not is_scanned_once or size <= limits.COPY_CHUNK_BYTES:
+            return None
+        rows = self._table.rows or size // _ROW_BYTES
+        return FileChunks(
+            lambda: (partial(self.batch, *found) for found in self.chunks()),
+            max(rows, limits.SMALL_FRAGMENT_ROWS_MAX + 1),
+        )
+
+    def _parquet_files(self, files: Sequence[SourceFile]) -> ParquetFiles | None:
+        """If the engine can decode them itself: no wanted column needs a conversion."""
         table = self._table
         if self._options.format != "parquet" or table.missing_words or set(self._wanted) & set(table.converted):
             return None
-        if any("://" in uri.removeprefix("file://") for uri in table.uris):
-            return None
-        files = existing_files(table.uris, self._options, self._outside)
         paths = tuple(file.path for file in files)
-        if not all(paths) or len(set(paths)) < len(paths) or len(paths) > limits.DECODED_FILES_MAX:
+        if len(set(paths)) < len(paths) or len(paths) > limits.DECODED_FILES_MAX:
             return None
         schemas, rows = set(), 0
         for file in files:

@@ -242,6 +242,8 @@ class WriteService:
         """Merge the segments of every shard, and flush; counts tables. Returns when it is done."""
         options = plan.options
         max_num_segments = options.get("max_num_segments")
+        # Else a replica may not know yet that its last rows are confirmed, and leaves them out.
+        await self.refresh(RefreshPlan(tables=plan.tables))
 
         async def ask(node_id: str, shards: list[tuple[str, int]]) -> list[tuple[str, int]]:
             request = OptimizeShards(
