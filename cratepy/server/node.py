@@ -320,7 +320,7 @@ class _Node:
         await nursery.start(self._execution.run)
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._metrics.watch_event_loop)
-        nursery.start_soon(give_back_memory)
+        nursery.start_soon(give_back_memory, self._statements.engine)
         nursery.start_soon(self._load_what_data_needs)
         nursery.start_soon(RetentionSchedule(self._cluster, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)

@@ -6,9 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import duckdb
+import psutil
 import psycopg
 import pytest
 
+from benchmarks.common import peak_memory_mib
 from cratepy import limits
 from demo.answers import difference
 from demo.processes import Cluster, polls
@@ -225,6 +227,27 @@ def test_groups_that_are_stopped_while_they_spill_leave_no_file_and_no_turn(node
         assert isinstance(running.exception(), psycopg.errors.QueryCanceled)
     assert any(not spill_files() for _ in polls(10))
     assert session.execute(MANY_GROUPS).fetchall() == [(ROWS - ROWS // 97, 1)]
+
+
+def test_what_a_query_took_is_given_back(tmp_path):
+    """On a node with much memory, whose allocators keep what is freed."""
+    with Cluster(tmp_path, size=1, settings=("memory.limit=8gb",)) as cluster:
+        (node,) = cluster.nodes
+        groups = "SELECT count(*) FROM (SELECT n * 7919, n % 7 FROM generate_series(1::bigint, {}::bigint) g(n) GROUP BY 1, 2) g"
+
+        def held_mib():
+            memory = psutil.Process(node.process.pid).memory_info()
+            return (memory.rss - memory.shared) / 2**20
+
+        def is_given_back():
+            with peak_memory_mib(node) as peak:
+                assert node.sql(groups.format(8_000_000))["rows"] == [[8_000_000]]
+            return any(held_mib() - before < (peak() - before) / 2 for _ in polls(12))
+
+        node.sql(groups.format(200_000))
+        before = held_mib()
+        # Now and then the allocator keeps it until the next large query.
+        assert any(is_given_back() for _ in range(5))
 
 
 def test_the_engines_threads_yield_to_the_others(node):

@@ -149,6 +149,14 @@ class Engine:
         kind = SessionKind(1, _BATCH_ROWS, Way.SPILLING, False)
         self._sessions.put_back(self._sessions.take(kind), kind)
 
+    def release_unused(self) -> None:
+        """Have the engine's allocator give back what is free. It has no call for that, and does it only while its threads allocate."""
+        if self._loop is not None:
+            kind = SessionKind(
+                self._partitions, _LONG_BATCH_ROWS, Way.PARALLEL, False, memory_bytes=limits.ENGINE_MEMORY_BYTES
+            )
+            self._sessions.take(kind).sql("SELECT count(DISTINCT value) FROM generate_series(1, 524288)").collect()
+
     def _loop_thread(self) -> LoopThread:
         """Called on a worker thread: the first call imports asyncio, which is for streams only."""
         with self._lock:
