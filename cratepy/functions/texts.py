@@ -21,6 +21,7 @@ from cratepy.functions.casts import text_of
 from cratepy.functions.java_format import java_format
 from cratepy.functions.patterns import regexp_matches
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.model.expressions import Call, Literal
 from cratepy.model.names import quote_identifier
 from cratepy.model.types import DataType
 
@@ -116,6 +117,14 @@ def _split_part(text: str, delimiter: str, index: int) -> str:
         raise SQLParseError("index in split_part must be greater than zero")
     parts = text.split(delimiter) if delimiter else [text]
     return parts[index - 1] if index <= len(parts) else ""
+
+
+def is_plain_split(call: Call) -> bool:
+    """Whether it is a split_part that the engine's own means the same as. That counts negative numbers from the end, which we refuse."""
+    match call:
+        case Call("split_part", (_, Literal(str() as delimiter), Literal(int() as number))):
+            return bool(delimiter) and number > 0
+    return False
 
 
 def _string_to_array(text: str | None, delimiter: str | None, null: str | None = None) -> list[str | None] | None:

@@ -233,7 +233,8 @@ def test_what_a_query_took_is_given_back(tmp_path):
     """On a node with much memory, whose allocators keep what is freed."""
     with Cluster(tmp_path, size=1, settings=("memory.limit=8gb",)) as cluster:
         (node,) = cluster.nodes
-        groups = "SELECT count(*) FROM (SELECT n * 7919, n % 7 FROM generate_series(1::bigint, {}::bigint) g(n) GROUP BY 1, 2) g"
+        node.sql("CREATE TABLE t AS SELECT repeat('x', 60) || n AS s FROM generate_series(1, 1500000) g(n)")
+        groups = "SELECT count(*) FROM (SELECT s FROM t WHERE s > '{}' GROUP BY 1) g"
 
         def held_mib():
             memory = psutil.Process(node.process.pid).memory_info()
@@ -241,11 +242,12 @@ def test_what_a_query_took_is_given_back(tmp_path):
 
         def is_given_back():
             with peak_memory_mib(node) as peak:
-                assert node.sql(groups.format(8_000_000))["rows"] == [[8_000_000]]
+                assert node.sql(groups.format(""))["rows"] == [[1_500_000]]
             return any(held_mib() - before < (peak() - before) / 2 for _ in polls(12))
 
-        node.sql(groups.format(200_000))
-        before = held_mib()
+        node.sql("OPTIMIZE TABLE t")
+        node.sql("SELECT max(s) FROM t")
+        before = min(held_mib() for _ in polls(5))
         # Now and then the allocator keeps it until the next large query.
         assert any(is_given_back() for _ in range(5))
 
@@ -285,7 +287,9 @@ def test_sums_of_one_column_are_shared(session):
 
 
 def test_explain_names_what_runs_in_python(session):
-    ((plan,),) = session.execute("EXPLAIN SELECT initcap(s), upper(s), date_format(id) FROM facts")
+    ((plan,),) = session.execute(
+        "EXPLAIN SELECT initcap(s), upper(s), date_format(id), split_part(s, ' ', 2) FROM facts"
+    )
     assert plan.endswith("In Python, row by row: initcap")
 
 

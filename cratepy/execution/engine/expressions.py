@@ -48,6 +48,7 @@ from cratepy.functions.casts import convert, tried
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, row_function, value_of
 from cratepy.functions.patterns import like_pattern
 from cratepy.functions.registry import declaration_of, table_function_of
+from cratepy.functions.texts import is_plain_split
 from cratepy.functions.texts_of_times import timestamp_texts
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
 from cratepy.model.arrow import arrow_type, is_text
@@ -343,6 +344,8 @@ def _call(expression: Call, text: Text) -> str:
         template = _truncation(expression, arguments, text)
     if expression.function == "regexp_replace" and len(types) == 3:
         template = _first_replaced(expression, text)
+    if is_plain_split(expression):
+        template = arrow_cast("split_part({0}, {1}, {2})", TEXT)
     if template is not None and expression.function in _PATTERNS and not _is_good_pattern(expression, text):
         template = None
     if template is not None:

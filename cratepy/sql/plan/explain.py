@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeGuard, assert_never
 
 from cratepy.functions.registry import declaration_of, is_table_function
+from cratepy.functions.texts import is_plain_split
 from cratepy.functions.user_functions import USER_FUNCTION
 from cratepy.model.expressions import Call, Expression
 from cratepy.model.external import ForeignQuery
@@ -287,7 +288,7 @@ def row_by_row_text(plan: QueryPlan) -> str:
 
 
 def _is_row_by_row(call: Call) -> bool:
-    if is_table_function(call.function) or call.function.startswith(USER_FUNCTION):
+    if is_table_function(call.function) or call.function.startswith(USER_FUNCTION) or is_plain_split(call):
         return False
     if call.function.startswith(("op_any_", "op_all_")) and "like" not in call.function:
         return bool(columns_of(call.arguments[1]))
