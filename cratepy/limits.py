@@ -769,9 +769,8 @@ TRIM_CHANGE_BYTES: Final = 96 * MIB
 TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
 #: Statements of which a node keeps figures for EXPLAIN ANALYZE.
 PROFILES_MAX: Final = 64
-#: The engine decodes Parquet files itself if they are no more, and no row group has more bytes in the wanted columns: it holds those whole.
+#: The engine decodes Parquet files itself if they are no more.
 DECODED_FILES_MAX: Final = 1_024
-DECODED_ROW_GROUP_BYTES_MAX: Final = 64 * MIB
 #: Larger batches travel uncompressed: their receiver unpacks them on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
 

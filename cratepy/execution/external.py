@@ -83,7 +83,9 @@ class ExternalData:
 
         files = FileScan(scan, scan.origin, context, self._outside)
         found: ParquetFiles | FileChunks | None = await self._in_thread(
-            partial(files.for_engine, is_scanned_once=is_scanned_once)
+            partial(
+                files.for_engine, is_scanned_once=is_scanned_once, decoded_bytes_max=self._engine.memory_of(context)
+            )
         )
         return found
 

@@ -7,6 +7,7 @@ import threading
 import urllib.request
 from decimal import Decimal
 
+import numpy as np
 import psycopg
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -126,6 +127,15 @@ def test_large_text_files_are_grouped_as_they_are_read(node, tmp_path):
     (tmp_path / "b.csv").write_text(f"n,site,more\n{lines}many,site 1,x\n")
     with pytest.raises(SqlError, match=r"b\.csv: line 200002.*many.*sample_size"):
         node.sql(sql)
+
+
+def test_parquet_larger_than_the_pool_is_read_in_chunks(node, tmp_path):
+    pq.write_table(pa.table({"v": np.random.default_rng(1).random(800_000)}), tmp_path / "a")
+    sql = f"SELECT count(v) FROM read_parquet('{tmp_path}/a')"
+    with psycopg.connect(node.dsn, autocommit=True) as connection:
+        connection.execute('SET "memory.operation_limit" = 4000000')
+        assert connection.execute(sql).fetchall() == [(800_000,)]
+        assert "Read block by block" in str(connection.execute(f"EXPLAIN ANALYZE {sql}").fetchall())
 
 
 def test_parquet_files_of_different_types_or_named_twice_are_read_whole(node, tmp_path):

@@ -311,7 +311,7 @@ class Engine:
     ) -> _Fragment:
         bound, inputs = bind(relation, given, context)
         flat = without_subqueries(bound)
-        memory_bytes = self._memory_of(context)
+        memory_bytes = self.memory_of(context)
         text = Text(context, notes, memory_bytes)
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)
         sql = Renderer(text, guard, gathers_sides=way is Way.MERGING).sql(flat)
@@ -385,9 +385,9 @@ class Engine:
 
     def held_bytes_max(self, context: StatementContext) -> int:
         """What the inputs of a fragment may take when they are read whole."""
-        return min(self._memory_of(context) // 4, limits.COLUMN_CACHE_BYTES_MAX)
+        return min(self.memory_of(context) // 4, limits.COLUMN_CACHE_BYTES_MAX)
 
-    def _memory_of(self, context: StatementContext) -> int:
+    def memory_of(self, context: StatementContext) -> int:
         """The node's pool, or less by ``memory.operation_limit`` of the session or of the cluster."""
         asked = int(str(context.settings.get(OPERATION_LIMIT, 0))) or self._operation_limit()
         return (
@@ -415,7 +415,7 @@ class Engine:
         if notes.is_stopped and not isinstance(error, CrateError):
             return failures.killed(context.job_id)
         return failures.translated(
-            error, noted=notes.error, job_id=context.job_id, memory_bytes=self._memory_of(context)
+            error, noted=notes.error, job_id=context.job_id, memory_bytes=self.memory_of(context)
         )
 
 

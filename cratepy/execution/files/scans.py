@@ -62,14 +62,14 @@ class FileScan:
             with in_file(file):
                 yield from ((file, chunk) for chunk in read_chunks(file, self._options, self._wanted, self._ranges))
 
-    def for_engine(self, *, is_scanned_once: bool) -> ParquetFiles | FileChunks | None:
+    def for_engine(self, *, is_scanned_once: bool, decoded_bytes_max: int) -> ParquetFiles | FileChunks | None:
         """Files of this machine as the engine's threads can read them; None if they cannot, or if the files are one chunk anyway."""
         if any("://" in uri.removeprefix("file://") for uri in self._table.uris):
             return None
         files = existing_files(self._table.uris, self._options, self._outside)
         if not all(file.path for file in files):
             return None
-        if decoded := self._parquet_files(files):
+        if decoded := self._parquet_files(files, decoded_bytes_max):
             return decoded
         size = sum(file.size_bytes for file in files)
         if not is_scanned_once or size <= limits.COPY_CHUNK_BYTES:
@@ -80,19 +80,21 @@ class FileScan:
             max(rows, limits.SMALL_FRAGMENT_ROWS_MAX + 1),
         )
 
-    def _parquet_files(self, files: Sequence[SourceFile]) -> ParquetFiles | None:
-        """If the engine can decode them itself: no wanted column needs a conversion."""
+    def _parquet_files(self, files: Sequence[SourceFile], bytes_max: int) -> ParquetFiles | None:
+        """If the engine can decode them itself: no wanted column needs a conversion. Its process grows by half of the bytes it reads."""
         table = self._table
         if self._options.format != "parquet" or table.missing_words or set(self._wanted) & set(table.converted):
             return None
         paths = tuple(file.path for file in files)
         if len(set(paths)) < len(paths) or len(paths) > limits.DECODED_FILES_MAX:
             return None
-        schemas, rows = set(), 0
+        schemas, rows, size = set(), 0, 0
         for file in files:
             with in_file(file), opened(file) as raw, parquet_file(file, raw) as parquet:
                 schemas.add(_decoded_fields(parquet, self._wanted))
-                rows += parquet.metadata.num_rows
+                rows, size = rows + parquet.metadata.num_rows, size + _stored_bytes(parquet, self._wanted)
+            if size > bytes_max:
+                return None
         fields = schemas.pop()
         return None if schemas or fields is None else ParquetFiles(paths, pa.schema(fields), rows, self._ranges)
 
@@ -137,18 +139,19 @@ class FileScan:
 
 
 def _decoded_fields(parquet: Any, wanted: Sequence[str]) -> tuple[tuple[str, pa.DataType], ...] | None:
-    """Names and types for the engine; None if a column is not for it, or a row group is too large to be held whole."""
-    schema, metadata = parquet.schema_arrow, parquet.metadata
-    places = [
-        place for place, leaf in enumerate(parquet.schema) if leaf.path in wanted and leaf.physical_type != "INT96"
-    ]
-    if len(places) != len(wanted) or any(schema.names.count(name) != 1 for name in wanted):
+    """Names and types for the engine; None if a column is not for it."""
+    schema = parquet.schema_arrow
+    plain = {leaf.path for leaf in parquet.schema if leaf.physical_type != "INT96"}
+    if any(name not in plain or schema.names.count(name) != 1 for name in wanted):
         return None
-    for group in map(metadata.row_group, range(metadata.num_row_groups)):
-        if sum(group.column(place).total_compressed_size for place in places) > limits.DECODED_ROW_GROUP_BYTES_MAX:
-            return None
     fields = tuple((name, decoded_type(schema.field(name).type)) for name in wanted)
     return None if any(kind is None for _, kind in fields) else fields
+
+
+def _stored_bytes(parquet: Any, wanted: Sequence[str]) -> int:
+    places = [place for place, leaf in enumerate(parquet.schema) if leaf.path in wanted]
+    groups = map(parquet.metadata.row_group, range(parquet.metadata.num_row_groups))
+    return sum(group.column(place).total_compressed_size for group in groups for place in places)
 
 
 def _array(parsed: ParsedBlock, column: ScanColumn) -> pa.Array:
