@@ -11,7 +11,7 @@ import functools
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -23,6 +23,9 @@ from cratepy.storage.encoding import is_fixed
 
 if TYPE_CHECKING:
     from cratepy.storage.segment import Segment
+
+#: Of a view; a text that does not fit within it adds its own bytes.
+VIEW_BYTES: Final = 16
 
 
 class ColumnCache:

@@ -23,10 +23,9 @@ from cratepy.storage.blocks import ID, Layout
 from cratepy.storage.codes import Codes
 from cratepy.storage.columns import ColumnCache, live_rows, taken
 from cratepy.storage.core import ShardCore
-from cratepy.storage.encoding import Encoding
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.stored import FEW_ROWS, SegmentDamaged, StoredBlock
+from cratepy.storage.stored import SegmentDamaged, StoredBlock
 from cratepy.storage.stored_subcolumns import subcolumn_in_flight
 
 #: Rows whose documents are in memory as Python objects at a time.
@@ -75,8 +74,8 @@ class LiveBlock:
     def _is_copied(self, source: str, places: np.ndarray) -> bool:
         """Whether they are a few texts that lie uncompressed in the map."""
         piece = self.stored.described(source)
-        is_in_place = piece is not None and piece.encoding is Encoding.PLAIN and not piece.raw_size
-        return is_in_place and len(places) * FEW_ROWS < self.stored.row_count and is_text(self.layout.type_of(source))
+        is_few = piece is not None and not piece.raw_size and self.stored.are_few(piece, places)
+        return is_few and is_text(self.layout.type_of(source))
 
     def codes(self, source: str) -> Codes | None:
         """Of the live rows; None if the column is not stored as codes."""

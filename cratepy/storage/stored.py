@@ -22,7 +22,7 @@ from cratepy.model.utf8 import holds_text, is_utf8, mended
 from cratepy.records import dataclass
 from cratepy.storage.cells import CellReader, as_type, cell_reader
 from cratepy.storage.codes import Codes, codes_of, has_codes
-from cratepy.storage.columns import ColumnCache, selected_views
+from cratepy.storage.columns import VIEW_BYTES, ColumnCache, selected_views
 from cratepy.storage.decoding import decode, decode_views, piece_reader
 from cratepy.storage.encoding import Encoding, Piece
 from cratepy.storage.hashing import checksum_of
@@ -30,11 +30,10 @@ from cratepy.storage.hashing import checksum_of
 #: Level 3 saves a tenth more than level 1 and takes twice as long, 2 µs a row of 31 columns; above it little is gained.
 ZSTD: Final = pa.Codec("zstd", compression_level=3)
 #: Of less than one row in so many, texts are copied: to make views of all would read all.
-FEW_ROWS: Final = 16
+_FEW_ROWS: Final = 16
 #: What an entry of the cache costs beside its buffers.
 _ENTRY_BYTES: Final = 512
 _READER_BYTES: Final = 2_048
-_VIEW_BYTES: Final = 16
 #: SQL types to read the key column as that ``_id`` is the text of.
 _KEY_TYPES: Final[dict[pa.DataType, DataType]] = {
     pa.int8(): BYTE,
@@ -146,7 +145,7 @@ class StoredBlock:
         piece = self._followed(place)
         target, at_rest = arrow_type(data_type), self.schema.field(place).type
         is_text = target == pa.string_view() and at_rest == pa.string()
-        is_few = live is not None and len(live) * FEW_ROWS < self.row_count and piece.encoding is Encoding.PLAIN
+        is_few = live is not None and self.are_few(piece, live)
         if piece.encoding is not Encoding.SAME and is_text and self._is_sound(place) and not is_few:
             views, made = decode_views(piece, self._bytes(piece), self.row_count)
             if live is not None:
@@ -160,6 +159,10 @@ class StoredBlock:
             array, is_map = as_type(array, target), False
         return array, _ENTRY_BYTES + (0 if is_map else array.get_total_buffer_size())
 
+    def are_few(self, piece: Piece, places: np.ndarray) -> bool:
+        """Whether these rows of a column of texts are copied instead of viewed."""
+        return piece.encoding is Encoding.PLAIN and len(places) * _FEW_ROWS < self.row_count
+
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
         """The codes of a column (of the rows ``live``) if it is stored as such, and the bytes they may hold beside the map."""
         place = self._columns.places[source]
@@ -169,7 +172,7 @@ class StoredBlock:
         codes = codes_of(piece, self._bytes(piece), self.row_count, at_rest)
         codes = codes if live is None else codes.of_rows(live)
         made = codes.numbers.nbytes if codes.numbers.flags.owndata else 0
-        return codes, made + piece.raw_size + _VIEW_BYTES * piece.count + _ENTRY_BYTES
+        return codes, made + piece.raw_size + VIEW_BYTES * piece.count + _ENTRY_BYTES
 
     def _followed(self, place: int) -> Piece:
         """The piece that holds the characters: of the key column if this is the same text."""

@@ -16,6 +16,7 @@ from cratepy.model.relations import Scan, ScanColumn, output_columns
 from cratepy.records import dataclass
 from cratepy.storage.codes import Codes
 from cratepy.storage.column_index import IndexSearch
+from cratepy.storage.columns import VIEW_BYTES
 from cratepy.storage.encoding import Piece
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.scanning import LiveBlock
@@ -26,7 +27,6 @@ ROW_NUMBER: Final = "_row_number"
 PLACE_BITS: Final = 16
 #: So few rows of several blocks are read value by value into one batch: an array costs as much as thirty values.
 CELL_ROWS_MAX: Final = 128
-_VIEW_BYTES: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class BlockRows:
         """Texts stay in the mapped file unless they are compressed; what is not stored is made of the whole row."""
         stored, total = self.block.stored, 0
         for column, field in zip(self.columns, self.schema, strict=True):
-            width = field.type.bit_width // 8 if pa.types.is_primitive(field.type) else _VIEW_BYTES
+            width = field.type.bit_width // 8 if pa.types.is_primitive(field.type) else VIEW_BYTES
             piece = stored.described(column.source)
             made = 4 * stored.raw_bytes if column.source in ("_doc", "_raw") else 0
             total += self.row_count * width + (made if piece is None else piece.raw_size)

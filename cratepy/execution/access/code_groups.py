@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
 
 import msgspec
 import numpy as np
@@ -40,9 +39,7 @@ from cratepy.model.relations import (
 )
 from cratepy.model.types import BOOLEAN, INTEGER, TEXT
 from cratepy.records import dataclass
-
-#: Bytes of a view; a text that is not within it adds its own.
-_VIEW_BYTES: Final = 16
+from cratepy.storage.columns import VIEW_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +124,7 @@ async def _coded(key: Item, parts: Sequence[BlockRows], steps: EarlySteps) -> _C
 def _paying_dictionary(parts: Sequence[BlockRows], source: str, key: Item, *, is_forced: bool) -> ScanDictionary | None:
     if isinstance(key.expression, Column) and not is_forced:
         codes = max(parts, key=lambda part: part.row_count).block.codes(source)
-        if codes is None or batch_bytes(pa.record_batch([codes.dictionary], [""])) < 2 * _VIEW_BYTES * codes.count:
+        if codes is None or batch_bytes(pa.record_batch([codes.dictionary], [""])) < 2 * VIEW_BYTES * codes.count:
             return None
     return scan_dictionary(parts, source, is_forced=is_forced)
 

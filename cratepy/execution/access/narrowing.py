@@ -37,8 +37,15 @@ from cratepy.execution.access.sources import leaves
 from cratepy.execution.cpu import Workers
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.trees import expressions_of, largest_id, named_columns, nodes, passing
-from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.execution.engine.trees import (
+    expressions_of,
+    has_repeated_part,
+    largest_id,
+    limit_end,
+    named_columns,
+    nodes,
+    passing,
+)
 from cratepy.functions.failing import may_fail
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, from_arrow
@@ -46,14 +53,12 @@ from cratepy.model.expressions import Column, Literal, SortKey
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
     Aggregation,
-    Apply,
     ExchangeInput,
     Filter,
     Join,
     Limit,
     OutputColumn,
     Project,
-    RecursiveQuery,
     Relation,
     Scan,
     ScanColumn,
@@ -76,7 +81,7 @@ async def narrowed(
     relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext, *, engine: Engine, workers: Workers
 ) -> tuple[Relation, Sequence[FragmentInput]]:
     """A fragment with the same answer."""
-    if not any(given.unread for given in inputs) or any(isinstance(n, Apply | RecursiveQuery) for n in nodes(relation)):
+    if not any(given.unread for given in inputs) or has_repeated_part(relation):
         return relation, inputs
     steps = EarlySteps(context, engine, workers, first_id=largest_id(relation) + 1)
     relation = await _Narrowing(steps).whole(relation, inputs)
@@ -232,10 +237,7 @@ class _Narrowing:
 
     async def _keep_top(self, limit: Limit, leaf: ExchangeInput) -> None:
         assert isinstance(limit.child, Sort)
-        count, offset = (
-            value_of(one, NO_COLUMNS, self._context) if one else None for one in (limit.count, limit.offset)
-        )
-        count = 0 if count is None else count + (offset or 0)
+        count = limit_end(limit, self._context) or 0
         if not 0 < count <= limits.TOP_ROWS_MAX or not self._may_run_twice(limit, leaf):
             return
         step = Limit(limit.child, Literal(count, BIGINT))

@@ -45,7 +45,7 @@ from cratepy.execution.distributed.unroutable import node_lost, node_stops, unro
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput
-from cratepy.execution.engine.trees import nodes
+from cratepy.execution.engine.trees import has_repeated_part
 from cratepy.execution.external import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_view import LocalView
@@ -53,11 +53,9 @@ from cratepy.execution.running import run as run_operators
 from cratepy.model.plan import HashPartition, Phase
 from cratepy.model.relations import (
     Aggregation,
-    Apply,
     ExchangeInput,
     ExternalScan,
     Join,
-    RecursiveQuery,
     Relation,
     Scan,
     Sort,
@@ -269,9 +267,7 @@ async def _inputs(
     for leaf in wanted:
         if isinstance(leaf, ExternalScan):
             # Of rows that are only passed on people expect the order of the file, which several threads would lose.
-            is_alone = len(wanted) == 1 and not any(
-                isinstance(n, Apply | RecursiveQuery) for n in nodes(phase.relation)
-            )
+            is_alone = len(wanted) == 1 and not has_repeated_part(phase.relation)
             files = None
             if _is_aggregated(phase.relation):
                 files = await parts.external.for_engine(leaf, run.plan.context, is_scanned_once=is_alone)

@@ -23,20 +23,17 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.measures import FRAMES
 from cratepy.execution.engine.partitioning import taken
-from cratepy.execution.engine.trees import named_columns, nodes, passing
-from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.execution.engine.trees import has_repeated_part, limit_end, named_columns, nodes, passing
 from cratepy.model.expressions import Literal
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
     Aggregation,
-    Apply,
     ExchangeInput,
     Filter,
     Join,
     Limit,
     Project,
     ProjectSet,
-    RecursiveQuery,
     Relation,
     Sort,
     TableFunction,
@@ -54,7 +51,7 @@ _HASHED_KINDS: Final = frozenset(
 
 def spillable_grouping(relation: Relation) -> Aggregation | None:
     """An aggregation that can be done in parts, with no such one below it."""
-    if any(isinstance(node, Apply | RecursiveQuery) for node in nodes(relation)):
+    if has_repeated_part(relation):
         return None
     found = [
         node
@@ -156,9 +153,9 @@ def _of_each_part(relation: Relation, grouping: Aggregation, context: StatementC
         top = above
     limit = parents.get(id(above))
     if isinstance(above, Sort) and isinstance(limit, Limit):
-        count, offset = (value_of(one, NO_COLUMNS, context) if one else None for one in (limit.count, limit.offset))
-        if count is not None and 0 <= count + (offset or 0) <= limits.TOP_ROWS_MAX:
-            return top, Limit(above, Literal(count + (offset or 0), BIGINT))
+        count = limit_end(limit, context)
+        if count is not None and 0 <= count <= limits.TOP_ROWS_MAX:
+            return top, Limit(above, Literal(count, BIGINT))
     return top, top
 
 

@@ -11,9 +11,10 @@ from typing import assert_never
 
 import msgspec
 
-from cratepy.functions.evaluate import has_columns, is_volatile, subexpressions
+from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, subexpressions, value_of
 from cratepy.functions.registry import window_of
 from cratepy.model.expressions import TRUE, Call, Column, Expression, OuterColumn, Window
+from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
     Aggregation,
     Apply,
@@ -47,6 +48,17 @@ def nodes(relation: Relation) -> Iterator[Relation]:
     yield relation
     for child in children(relation):
         yield from nodes(child)
+
+
+def has_repeated_part(relation: Relation) -> bool:
+    """Whether a part of the tree may be run more than once, or by values from outside of it: in a subquery or a recursion."""
+    return any(isinstance(node, Apply | RecursiveQuery) for node in nodes(relation))
+
+
+def limit_end(limit: Limit, context: StatementContext) -> int | None:
+    """Its count plus its offset; None if it has no count."""
+    count, offset = (value_of(one, NO_COLUMNS, context) if one else None for one in (limit.count, limit.offset))
+    return None if count is None else count + (offset or 0)
 
 
 def largest_id(relation: Relation) -> int:
