@@ -217,6 +217,8 @@ class Aggregation(msgspec.Struct, frozen=True, tag_field="$", tag="agn"):
     aggregates: tuple[Item, ...]
     #: Not 0 if the statement has the same groups of the same shards elsewhere, with the same number: a node computes them once.
     shared: int = 0
+    #: The planner's guess of how many groups there are; 0: it has none.
+    likely_rows: float = 0
 
 
 class WindowCalculation(msgspec.Struct, frozen=True, tag_field="$", tag="wnd"):

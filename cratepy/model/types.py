@@ -178,6 +178,8 @@ ORDERED_AS_TEXT: Final = frozenset({"uuid", "bytea", "time without time zone"})
 CONSTRUCTED_KINDS: Final = frozenset({"enum", "composite", "range"})
 JSON_TEXT_KINDS: Final = frozenset({"json", "jsonb"})
 TIMESTAMP_KINDS: Final = frozenset({"timestamp with time zone", "timestamp without time zone"})
+#: Kinds whose equal values have the same bytes, so that no function or hash tells them apart, as it could 0.0 and -0.0.
+IDENTICAL_KINDS: Final = INTEGER_KINDS | TIMESTAMP_KINDS | {"boolean", "text", "ip", "date"}
 
 UNDEFINED: Final = DataType("undefined")
 #: A part of an object that nothing declares and that no place in the statement gives a type: computed as an object is,

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
-from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -41,12 +40,7 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.types import BIGINT
-
-#: Kinds of keys that the engine can hash, and whose equal values have equal bytes.
-_HASHED_KINDS: Final = frozenset(
-    {"boolean", "byte", "smallint", "integer", "bigint", "text", "ip", "date", "timestamp with time zone", "timestamp without time zone"}
-)  # fmt: skip
+from cratepy.model.types import BIGINT, IDENTICAL_KINDS
 
 
 def spillable_grouping(relation: Relation) -> Aggregation | None:
@@ -132,7 +126,7 @@ def _multiplies(operator: Relation) -> bool:
 
 def _hashed_keys(grouping: Aggregation) -> tuple[int, ...]:
     """Some are enough: they bring every group together."""
-    return tuple(key.id for key in grouping.keys if key.expression.type.kind in _HASHED_KINDS)
+    return tuple(key.id for key in grouping.keys if key.expression.type.kind in IDENTICAL_KINDS)
 
 
 def _grouped_rows(grouping: Aggregation) -> Project:

@@ -10,13 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
 from cratepy import limits
 from cratepy.functions.split import split_aggregate
 from cratepy.model.expressions import Aggregate, Column
 from cratepy.model.relations import Aggregation, Item, Project
 from cratepy.records import dataclass
 from cratepy.sql.plan.fragments import Fragment, Workshop, computed, grown, is_partitionable
-from cratepy.sql.plan.likely_rows import likely_rows
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,10 +39,7 @@ def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, shop: W
         is_few = shop.estimates.is_small(aggregation.child)
         return _unsplit(aggregation, fragment, shop, keys=() if is_few else keys)
     # DISTINCT often keeps most of its rows; aggregates are asked for because they do not.
-    is_many = (
-        shop.estimates.is_large(aggregation.child)
-        or (likely_rows(aggregation, shop.estimates) or 0) > limits.GATHERED_GROUPS_MAX
-    )
+    is_many = shop.estimates.is_large(aggregation.child) or aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
     is_many = is_many or not (aggregation.aggregates or shop.estimates.is_small(aggregation.child))
     return _in_parts(aggregation, fragment, parts, shop, keys=keys if is_many else ())
 
@@ -60,7 +58,7 @@ def _keeps_groups_apart(aggregation: Aggregation, fragment: Fragment) -> bool:
 
 
 def _whole(aggregation: Aggregation, fragment: Fragment) -> Fragment:
-    below = grown(fragment, Aggregation(fragment.relation, aggregation.keys, aggregation.aggregates))
+    below = grown(fragment, msgspec.structs.replace(aggregation, child=fragment.relation))
     renamed: dict[int, set[int]] = {}
     for item in aggregation.keys:
         if isinstance(item.expression, Column):
@@ -102,10 +100,12 @@ def _in_parts(
     aggregation: Aggregation, fragment: Fragment, parts: Parts, shop: Workshop, *, keys: tuple[int, ...]
 ) -> Fragment:
     """``keys``: what to partition the parts by; none gathers them."""
-    partial = grown(fragment, Aggregation(fragment.relation, aggregation.keys, parts.partial))
+    partial = grown(fragment, msgspec.structs.replace(aggregation, child=fragment.relation, aggregates=parts.partial))
     moved = shop.partitioned(partial, keys, fragment.nodes) if keys else shop.at_handler(partial)
     passed = passed_keys(aggregation)
-    merged = grown(moved, Aggregation(moved.relation, passed, parts.merged))
+    merged = grown(
+        moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed, aggregates=parts.merged)
+    )
     return grown(merged, Project(merged.relation, (*passed, *parts.final))) if parts.final else merged
 
 
@@ -117,4 +117,4 @@ def _unsplit(aggregation: Aggregation, fragment: Fragment, shop: Workshop, *, ke
         item for item in aggregation.keys if not (isinstance(item.expression, Column) and item.expression.id == item.id)
     ]
     moved = shop.partitioned(computed(fragment, new), keys, fragment.nodes)
-    return grown(moved, Aggregation(moved.relation, passed_keys(aggregation), aggregation.aggregates))
+    return grown(moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed_keys(aggregation)))

@@ -32,6 +32,7 @@ from cratepy.sql.plan.rules.columns import merge_projects, prune_columns, remove
 from cratepy.sql.plan.rules.constants import Fold, count_rows, fold_constants, simplify_booleans
 from cratepy.sql.plan.rules.disjunctions import split_disjunctions
 from cratepy.sql.plan.rules.filters import drop_constant_filters, narrow_outer_joins, push_filters_down
+from cratepy.sql.plan.rules.group_keys import drop_dependent_keys
 from cratepy.sql.plan.rules.joins import order_joins
 from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
 from cratepy.sql.plan.rules.matches import require_matches, take_best_matches
@@ -54,6 +55,7 @@ RULES: Final[tuple[Rule, ...]] = (
     order_joins,
     drop_constant_filters,
     require_matches,
+    drop_dependent_keys,
     split_distinct_aggregates,
     share_sums,
     # Before the limits: a top-n is recognised by its sort right below the limit.

@@ -169,7 +169,7 @@ def _prune_aggregation(aggregation: Aggregation, needed: Ids) -> Relation:
     child = prune(aggregation.child, used)
     if len(aggregates) == len(aggregation.aggregates):
         return with_children(aggregation, [child])
-    return Aggregation(child, aggregation.keys, aggregates)
+    return msgspec.structs.replace(aggregation, child=child, aggregates=aggregates)
 
 
 def _prune_window(window: WindowCalculation, needed: Ids) -> Relation:
@@ -232,7 +232,7 @@ def merge_projects(relation: Relation) -> Relation:
                 inner.items, (*operator.keys, *operator.aggregates)
             ):
                 keys, aggregates = _inlined(operator.keys, inner.items), _inlined(operator.aggregates, inner.items)
-                return Aggregation(inner.child, keys, aggregates)
+                return msgspec.structs.replace(operator, child=inner.child, keys=keys, aggregates=aggregates)
             case _:
                 return operator
 

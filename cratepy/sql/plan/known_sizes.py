@@ -1,4 +1,4 @@
-"""Tells each join what is known of its sides, before exchanges hide where their rows come from."""
+"""Tells each join what is known of its sides, and each GROUP BY of its groups, before exchanges hide where their rows come from."""
 
 from __future__ import annotations
 
@@ -12,15 +12,17 @@ from cratepy.sql.plan.likely_rows import likely_rows
 from cratepy.sql.plan.walk import map_relations, output_ids
 
 
-def with_known_sides(relation: Relation, estimates: Estimates) -> Relation:
-    def change(join: Relation) -> Relation:
-        if not isinstance(join, Join):
-            return join
-        left, right = likely_rows(join.left, estimates), likely_rows(join.right, estimates)
+def with_known_sizes(relation: Relation, estimates: Estimates) -> Relation:
+    def change(operator: Relation) -> Relation:
+        if isinstance(operator, Aggregation) and operator.keys:
+            return msgspec.structs.replace(operator, likely_rows=likely_rows(operator, estimates) or 0)
+        if not isinstance(operator, Join):
+            return operator
+        left, right = likely_rows(operator.left, estimates), likely_rows(operator.right, estimates)
         return msgspec.structs.replace(
-            join,
+            operator,
             likely_rows=None if left is None or right is None else (left, right),
-            follows_key=any(_is_unique(side, _equated(join), estimates) for side in children(join)),
+            follows_key=any(_is_unique(side, _equated(operator), estimates) for side in children(operator)),
         )
 
     return map_relations(relation, change)

@@ -1,0 +1,66 @@
+"""Keys of a GROUP BY that tell no groups apart are computed once for each group instead of each row.
+
+::
+
+    Aggregation [1, ip, ip - 1] [count(*)]   →   Project [1, ip, ip - 1, count(*)]
+                                                 └ Aggregation [ip] [count(*)]
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from cratepy.model.expressions import Column, Expression
+from cratepy.model.relations import Aggregation, Item, Project, Relation, output_columns
+from cratepy.model.types import IDENTICAL_KINDS
+from cratepy.sql.plan.volatility import is_volatile
+from cratepy.sql.plan.walk import columns_of, map_parts, map_relations, passed_on
+
+#: Each key is compared with all others.
+_KEYS_MAX: Final = 64
+
+
+def drop_dependent_keys(relation: Relation) -> Relation:
+    """Constants, repeated keys and functions of other keys move above the aggregation."""
+    return map_relations(relation, _with_own_keys)
+
+
+def _with_own_keys(operator: Relation) -> Relation:
+    if not isinstance(operator, Aggregation) or not 1 < len(operator.keys) <= _KEYS_MAX:
+        return operator
+    kept = list(operator.keys)
+    for key in reversed(operator.keys):
+        # One has to stay: without keys there is a group even of no rows.
+        others = [other for other in kept if other.id != key.id]
+        if others and _over_keys(key.expression, others) is not None:
+            kept = others
+    if len(kept) == len(operator.keys):
+        return operator
+    dropped = {key.id: _over_keys(key.expression, kept) for key in operator.keys if key not in kept}
+    items = tuple(
+        passed_on(column) if (computed := dropped.get(column.id)) is None else Item(column.id, column.name, computed)
+        for column in output_columns(operator)
+    )
+    assert None not in dropped.values(), "what a dropped key stood for is made of those that are left"
+    return Project(msgspec.structs.replace(operator, keys=tuple(kept)), items)
+
+
+def _over_keys(expression: Expression, keys: Sequence[Item]) -> Expression | None:
+    """The expression as one of the keys' values; None if it needs anything else of a row."""
+    if is_volatile(expression):
+        return None
+    usable = [key for key in keys if key.expression.type.kind in IDENTICAL_KINDS and columns_of(key.expression)]
+    needs_row = False
+
+    def replaced(part: Expression) -> Expression:
+        nonlocal needs_row
+        if key := next((key for key in usable if key.expression == part), None):
+            return Column(key.id, key.name, part.type)
+        needs_row = needs_row or isinstance(part, Column)
+        return map_parts(part, replaced)
+
+    found = replaced(expression)
+    return None if needs_row else found
