@@ -747,8 +747,8 @@ TOP_ROWS_MAX: Final = 10_000
 JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
 #: Values of all blocks of a column for which a condition or a key is computed instead of for the rows.
 DICTIONARY_VALUES_MAX: Final = 500_000
-#: Indexes of blocks that one scan builds: each takes milliseconds.
-INDEX_BUILDS_MAX: Final = 16
+#: Indexes of blocks that wait to be built: each takes milliseconds.
+CACHE_ORDERS_MAX: Final = 2_048
 #: Values of an IN that are looked up in such indexes.
 INDEX_VALUES_MAX: Final = 16
 #: Fragments over more rows take turns: one at a time for so much of the engine's pool, and at least two.

@@ -55,6 +55,7 @@ from cratepy.execution.sequences import Sequences
 from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
 from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.system.tables import SystemTables
+from cratepy.execution.upkeep.indexing import build_ordered_indexes
 from cratepy.execution.upkeep.refresh import Refresher
 from cratepy.execution.upkeep.scrubbing import Scrubber
 from cratepy.execution.upkeep.shards import ShardKeeper
@@ -218,6 +219,7 @@ class ExecutionService:
             nursery.start_soon(self._mirrors.run)
             nursery.start_soon(self._refresher.run)
             nursery.start_soon(self._scrubber.run)
+            nursery.start_soon(build_ordered_indexes, self._store.column_indexes)
             task_status.started()
             try:
                 await trio.sleep_forever()

@@ -1,17 +1,17 @@
 """Indexes of plain columns: the places of a block's rows in the order of their values, two bytes a row.
 
-An index is built when a selective filter asks for the column a second time, and lives in the node's cache: writes and the disk pay
-nothing (adaptive indexing: Idreos, Kersten and Manegold, "Database Cracking", 2007). A search reads some thirty cells where they lie.
+An index is ordered when a selective filter asks for the column a second time, built beside the queries, and lives in the node's cache: writes
+and the disk pay nothing (adaptive indexing: Idreos, Kersten and Manegold, "Database Cracking", 2007). A search reads some thirty cells where they lie.
 """
 
 from __future__ import annotations
 
 import bisect
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
-import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model import compute as pc
@@ -22,8 +22,6 @@ from cratepy.storage.stored import SegmentDamaged
 
 #: An index serves if it leaves at most one row in so many.
 _SELECTIVE: Final = 64
-#: Sorting a block takes twenty times as long as scanning it, so several scans share the work.
-_SCANS_TO_BUILD: Final = 8
 _NOTE_BYTES: Final = 256
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.uint16)
 assert limits.SEGMENT_BLOCK_ROWS <= 2**16
@@ -32,13 +30,16 @@ assert limits.SEGMENT_BLOCK_ROWS <= 2**16
 class IndexSearch:
     """The searches of one scan."""
 
-    def __init__(self, ranges: Sequence[ColumnRange], *, blocks: int, is_forced: bool = False) -> None:
-        """``blocks``: how many the scan has. ``is_forced``: indexes are built at once, and used however many rows they leave."""
+    def __init__(self, ranges: Sequence[ColumnRange], *, is_forced: bool = False) -> None:
+        """``is_forced``: indexes are built by the search itself, and used however many rows they leave."""
         bounded = [one for one in ranges if one.minimum is not None or one.maximum is not None]
         self._ranges = sorted(bounded, key=lambda one: one.minimum != one.maximum)
-        self._builds = min(max(2, blocks // _SCANS_TO_BUILD), limits.INDEX_BUILDS_MAX)
         self._is_forced = is_forced
         self._name = object()
+        #: Sources of which a sample has shown that few rows match.
+        self._selective: set[str] = set()
+        #: Of the indexes that this scan uses or has ordered. More than the cache holds would push each other out for ever.
+        self._index_bytes = 0
 
     def places(self, block: LiveBlock) -> np.ndarray | None:
         """Ascending places of live rows, among which are all that are in the ranges; None: any may be."""
@@ -63,16 +64,18 @@ class IndexSearch:
             spans = [(piece.minimum if low is None else low, piece.maximum if high is None else high)]
         read = stored.reader(source, block.layout.type_of(source))
         key = (block.live.segment.key, source, block.index, "order")
-        order = block.cache.indexes.find(key)
+        indexes = block.cache.indexes
+        self._index_bytes += 2 * (stored.row_count + _NOTE_BYTES)
+        order = indexes.get(key, partial(_order, block, source)) if self._is_forced else indexes.find(key)
         if order is None:
-            if not self._is_forced:
-                if not self._builds or _seems_common(spans, read, stored.row_count):
-                    self._ranges.remove(wanted)
-                    return None
-                if block.cache.indexes.get((*key, "asked by"), lambda: (self._name, _NOTE_BYTES)) is self._name:
-                    return None
-                self._builds -= 1
-            order = block.cache.indexes.get(key, lambda: _order(stored.column(source)))
+            if source not in self._selective and _seems_common(spans, read, stored.row_count):
+                self._ranges.remove(wanted)
+                return None
+            self._selective.add(source)
+            is_again = indexes.get((*key, "asked by"), lambda: (self._name, _NOTE_BYTES)) is not self._name
+            if is_again and self._index_bytes <= indexes.bytes_max:
+                indexes.order(key, partial(_order, block, source))
+            return None
         runs = [run for low, high in spans if len(run := _run(order, read, low, high))]
         if sum(map(len, runs)) * _SELECTIVE > stored.row_count and not self._is_forced:
             return None
@@ -92,7 +95,12 @@ def _seems_common(spans: Sequence[tuple[Any, Any]], read: CellReader, rows: int)
     return found * _SELECTIVE > max(len(sample), 2 * _SELECTIVE)
 
 
-def _order(column: pa.Array) -> tuple[memoryview, int]:
+def _order(block: LiveBlock, source: str) -> tuple[memoryview, int]:
+    try:
+        column = block.stored.column(source)
+    except SegmentDamaged as error:
+        raise block.damaged(error) from error
+    assert column is not None, "it has bounds"
     places = pc.array_sort_indices(column)[: len(column) - column.null_count].to_numpy().astype(np.uint16)
     return memoryview(places), places.nbytes + _NOTE_BYTES
 

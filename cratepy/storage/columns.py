@@ -32,15 +32,18 @@ class ColumnCache:
     """Arrays by key, least recently used go first; bounded in bytes. Safe on all threads; one for a node."""
 
     def __init__(self, bytes_max: int = limits.COLUMN_CACHE_BYTES_MAX) -> None:
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         self._entries: OrderedDict[Any, tuple[Any, int]] = OrderedDict()
         self._lock = threading.Lock()
         self.cached_bytes = 0
+        self._orders: dict[Any, Callable[[], tuple[Any, int]]] = {}
+        #: Called, on any thread, when something is ordered and nothing was.
+        self.on_order: Callable[[], None] = lambda: None
 
     @functools.cached_property
     def indexes(self) -> ColumnCache:
         """Room of their own, a third as much, for indexes of columns: a large scan would push them out."""
-        return ColumnCache(self._bytes_max // 3)
+        return ColumnCache(self.bytes_max // 3)
 
     def get(self, key: Any, make: Callable[[], tuple[Any, int]]) -> Any:
         """The value kept under ``key``; else ``make`` gives it and its bytes. Two threads may both make it."""
@@ -54,7 +57,7 @@ class ColumnCache:
             old = self._entries.pop(key, None)
             self.cached_bytes += size - (0 if old is None else old[1])
             self._entries[key] = (value, size)
-            while self.cached_bytes > self._bytes_max and self._entries:
+            while self.cached_bytes > self.bytes_max and self._entries:
                 _, (_, freed) = self._entries.popitem(last=False)
                 self.cached_bytes -= freed
         return value
@@ -67,9 +70,29 @@ class ColumnCache:
             self._entries.move_to_end(key)
             return self._entries[key][0]
 
+    def order(self, key: Any, make: Callable[[], tuple[Any, int]]) -> None:
+        """Leave the making of an entry to whoever calls :meth:`fill_order`; if very many wait, it is not made."""
+        with self._lock:
+            is_first = not self._orders
+            if len(self._orders) < limits.CACHE_ORDERS_MAX:
+                self._orders.setdefault(key, make)
+        if is_first:
+            self.on_order()
+
+    def fill_order(self) -> bool:
+        """Make the entry that was ordered first; False if none waits. Raises what the making does."""
+        with self._lock:
+            if not self._orders:
+                return False
+            key = next(iter(self._orders))
+            make = self._orders.pop(key)
+        self.get(key, make)
+        return True
+
     def drop(self, is_dead: Callable[[Any], bool]) -> None:
         """Forget entries whose key says so: their segment is gone."""
         with self._lock:
+            self._orders = {key: make for key, make in self._orders.items() if not is_dead(key)}
             for key in [key for key in self._entries if is_dead(key)]:
                 self.cached_bytes -= self._entries.pop(key)[1]
 

@@ -260,6 +260,10 @@ class ShardStore:
         self._committer.listeners.append(listener)
 
     @property
+    def column_indexes(self) -> ColumnCache:
+        return self._cache.indexes
+
+    @property
     def cached_bytes(self) -> int:
         return self._cache.cached_bytes + self._cache.indexes.cached_bytes
 

@@ -50,6 +50,7 @@ from cratepy.model.relations import ExchangeInput, OutputColumn, Relation, Scan,
 from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.state import ClusterState, NodeInfo, TableState
 from cratepy.model.types import BIGINT
+from cratepy.storage.columns import ColumnCache
 from cratepy.storage.store import ShardStore
 
 TABLE = RelationName("doc", "t")
@@ -93,6 +94,7 @@ class FakeStore:
 
     def __init__(self) -> None:
         self.opened: dict[tuple[str, int], FakeShard] = {}
+        self.column_indexes = ColumnCache()
 
     def on_commit(self, _announce: Callable[..., None]) -> None:
         """Nothing here is ever committed."""

@@ -44,6 +44,14 @@ class BlockRows:
     def row_count(self) -> int:
         return self.block.row_count if self.places is None else len(self.places)
 
+    @property
+    def is_whole(self) -> bool:
+        """Whether it has all rows that were stored in the block."""
+        return self.row_count == self.block.stored.row_count
+
+    def source_of(self, column_id: int) -> str:
+        return next(column.source for column in self.columns if column.id == column_id)
+
     def memory_bytes(self) -> int:
         """Texts stay in the mapped file unless they are compressed; what is not stored is made of the whole row."""
         stored, total = self.block.stored, 0
@@ -110,7 +118,7 @@ def block_rows(
     """What statistics and indexes leave of a scan. Raises StaleRouting if a shard does not know a column yet."""
     indexed = ranges if is_open(AccessPath.COLUMN_INDEX, context.settings) else ()
     of_shards, schema = [shard.blocks(ranges) for shard in shards], arrow_schema(output_columns(scan))
-    search = IndexSearch(indexed, blocks=sum(map(len, of_shards)), is_forced=takes_all_ways(context))
+    search = IndexSearch(indexed, is_forced=takes_all_ways(context))
     found: list[BlockRows] = []
     for blocks in of_shards:
         for column in scan.columns if blocks else ():

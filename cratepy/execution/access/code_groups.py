@@ -108,7 +108,7 @@ async def _coded(key: Item, parts: Sequence[BlockRows], steps: EarlySteps) -> _C
         return None
     if not (kind == TEXT or kind.is_integer or kind.is_timestamp) or not steps.is_repeatable(key.expression):
         return None
-    source = next(one.source for one in parts[0].columns if one.id == column.id)
+    source = parts[0].source_of(column.id)
     dictionary = await steps.workers.compute(partial(_paying_dictionary, parts, source, key, is_forced=steps.is_forced))
     if dictionary is None:
         return None

@@ -1,6 +1,7 @@
 """Before a fragment runs: finds out which rows of its large scans it needs, so that only those are read.
 
 * Filters are tested on codes (:mod:`code_filters`), and texts are grouped by them (:mod:`code_groups`).
+* ``min`` and ``max`` of a table need the blocks with the best bounds only (:mod:`block_ranks`).
 * Groups that the statement has twice are computed once.
 * The smaller side of a join runs first and is kept; its keys filter the scans of the other (:mod:`join_filters`).
 * ORDER BY with LIMIT, and a filter of wide rows, run over their own columns and the rows' numbers (late materialization).
@@ -11,10 +12,9 @@ Each step is a small fragment of the same engine (:mod:`early_steps`).
 from __future__ import annotations
 
 import bisect
-import math
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 import numpy as np
@@ -22,6 +22,7 @@ import pyarrow as pa
 import xxhash
 
 from cratepy import limits
+from cratepy.execution.access.block_ranks import best_rank, has_bounds, holders_of_extremes, orders_of_extremes, rank
 from cratepy.execution.access.block_rows import (
     PLACE_BITS,
     ROW_NUMBER,
@@ -97,7 +98,13 @@ class _Narrowing:
     async def whole(self, relation: Relation, inputs: Sequence[FragmentInput]) -> Relation:
         """After all steps, over numbered inputs."""
         relation = await self.numbered(relation, iter(inputs))
-        return await self.narrowed(self.without_unused(relation, _used_columns(relation)))
+        relation = await self.narrowed(self.without_unused(relation, _used_columns(relation)))
+        match relation:
+            case Project(Aggregation(keys=()) as total, items) if len(items) >= _WIDE_COLUMNS:
+                # The engine would take longer to plan many expressions than Python to compute them for one row.
+                if is_open(AccessPath.FEW_ROWS, self._context.settings) and (row := await self._steps.rows(total)):
+                    return Project(self._steps.leaf(FragmentInput(output_columns(total), [row])), items)
+        return relation
 
     async def numbered(self, relation: Relation, inputs: Iterator[FragmentInput], *, is_cut: bool = False) -> Relation:
         """Over numbered inputs, with filters tested on codes; not where a limit will have enough after a few blocks."""
@@ -105,7 +112,7 @@ class _Narrowing:
             return await self._shared(relation, [next(inputs) for _ in leaves(relation)])
         if not isinstance(relation, Scan | SystemScan | ExchangeInput):
             is_cut = isinstance(relation, Limit) or (
-                is_cut and isinstance(relation, Sort) and _has_bounds(relation.keys[0])
+                is_cut and isinstance(relation, Sort) and has_bounds(relation.keys[0])
             )
             found = [await self.numbered(child, inputs, is_cut=is_cut) for child in children(relation)]
             return with_children(relation, found)
@@ -163,6 +170,10 @@ class _Narrowing:
                 return relation  # It ends by itself, when it has enough.
             case Filter(ExchangeInput() as leaf):
                 await self._keep_passing(relation, leaf)
+            case Aggregation(ExchangeInput() as leaf) if orders := orders_of_extremes(relation):
+                if self._takes(AccessPath.BLOCK_STATISTICS, leaf):
+                    parts = self._steps.parts(leaf.phase)
+                    self._steps.keep(leaf.phase, await self._steps.workers.compute(holders_of_extremes, parts, orders))
             case _:
                 relation = with_children(relation, [await self.narrowed(child) for child in children(relation)])
         match relation:
@@ -249,18 +260,18 @@ class _Narrowing:
     async def _contenders(self, step: Limit, key: SortKey, count: int, parts: list[BlockRows]) -> list[BlockRows]:
         """Blocks are ranked in the order of their best values, until the next cannot beat the last of the winners so far."""
         column = key.expression
-        if not _has_bounds(key):
+        if not has_bounds(key):
             return parts
         assert isinstance(column, Column)
-        source = next(one.source for one in parts[0].columns if one.id == column.id)
-        best = partial(_best_rank, source=source, key=key)
+        source = parts[0].source_of(column.id)
+        best = partial(best_rank, key=key)
         rest = await self._steps.workers.compute(lambda: sorted(parts, key=best))
         winners, at_once = list[BlockRows](), 4
         while len(rest) > at_once and (at_once < len(parts) // 4 or self._steps.is_forced):
             winners, rest = list(await self._chosen(step, winners + rest[:at_once])), rest[at_once:]
             if row_count(winners) == count:
                 values = await self._steps.each(lambda part: from_arrow(part.column(source), column.type), winners)
-                last = max(_rank(value, key) for of_block in values for value in of_block)
+                last = max(rank(value, key) for of_block in values for value in of_block)
                 rest = rest[: bisect.bisect_right(rest, last, key=best)]
             at_once *= 4
         return winners + rest
@@ -285,20 +296,6 @@ class _Narrowing:
         return parts if batches is None else await self._steps.workers.compute(_by_numbers, parts, batches)
 
 
-def _rank(value: Any, key: SortKey) -> float:
-    """The lower, the earlier. NaN may be anywhere, so it counts as the last."""
-    if value is None:
-        return -math.inf if key.nulls_first else math.inf
-    return math.inf if value != value else -value if key.is_descending else value
-
-
-def _best_rank(part: BlockRows, *, source: str, key: SortKey) -> float:
-    known = part.statistics(source)
-    if known is None or known.minimum is None or known.maximum is None or (known.null_count and key.nulls_first):
-        return -math.inf
-    return _rank(known.maximum if key.is_descending else known.minimum, key)
-
-
 def _by_numbers(parts: Sequence[BlockRows], batches: Sequence[pa.RecordBatch]) -> list[BlockRows]:
     if not batches:
         return []
@@ -309,14 +306,6 @@ def _by_numbers(parts: Sequence[BlockRows], batches: Sequence[pa.RecordBatch]) -
 
 def _over(step: Relation, leaf: ExchangeInput) -> Relation:
     return leaf if isinstance(step, ExchangeInput) else with_children(step, [_over(children(step)[0], leaf)])
-
-
-def _has_bounds(key: SortKey) -> bool:
-    """Whether blocks can be ranked by their statistics of it."""
-    kind = key.expression.type
-    return isinstance(key.expression, Column) and (
-        kind.is_integer or kind.is_timestamp or kind.kind in ("date", "real", "double precision")
-    )
 
 
 def _used_columns(relation: Relation) -> set[int]:
