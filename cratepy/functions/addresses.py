@@ -5,15 +5,52 @@ One address at a time it is :func:`cratepy.model.addresses.address_order`; here 
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Callable
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
+from cratepy.errors import SQLParseError
+from cratepy.functions.kernel_results import Partly, flags, nulls_of, only_value, plain_texts, text
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model import compute as pc
 from cratepy.model.addresses import address_order
 from cratepy.model.types import DataType
+
+
+def in_network(address: str, block: str) -> bool:
+    return ipaddress.ip_address(address) in _network(block)
+
+
+def _network(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+    """CIDR with a short IPv4 prefix allowed: ``192.168/16``."""
+    prefix, slash, length = block.partition("/")
+    if slash and ":" not in prefix:
+        prefix += ".0" * (3 - prefix.count("."))
+    try:
+        return ipaddress.ip_network(f"{prefix}/{length}" if slash else prefix, strict=False)
+    except ValueError as error:
+        raise SQLParseError(f"Invalid CIDR block: {block}") from error
+
+
+def in_networks(addresses: Any, blocks: Any) -> Partly | None:
+    """:func:`in_network` of an array and one block of IPv4."""
+    block = only_value(blocks)
+    if block is None or addresses.null_count == len(addresses) or (network := _network(block)).version != 4:
+        return None
+    values, is_ipv6 = _ipv4_numbers(addresses)
+    is_inside = (values & int(network.netmask)) == int(network.network_address)
+    return Partly(pa.array(is_inside, mask=nulls_of(addresses)), is_ipv6)
+
+
+def _ipv4_numbers(addresses: Any) -> tuple[np.ndarray, np.ndarray]:
+    """The number of each address, and which are of IPv6 and so have none."""
+    plain = plain_texts(addresses)
+    is_ipv6 = pc.match_substring(plain, ":")
+    octets = pc.split_pattern(pc.if_else(is_ipv6.fill_null(True), text("0.0.0.0"), plain), ".").flatten()
+    return octets.cast(pa.uint8()).to_numpy().view(">u4"), flags(is_ipv6)
 
 
 def address_orders(addresses: Any) -> Any:
@@ -26,11 +63,17 @@ def address_orders(addresses: Any) -> Any:
 def ordered_addresses(comparison: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
     """The kernel of ``<``, ``<=``, ``>`` or ``>=``, by Arrow's name of it, for two addresses; None for other types."""
 
+    def kernel(left: Any, right: Any) -> Any:
+        compare = getattr(pc, comparison)
+        (first, is_first_ipv6), (second, is_second_ipv6) = _ipv4_numbers(left), _ipv4_numbers(right)
+        if is_first_ipv6.any() or is_second_ipv6.any():
+            return compare(address_orders(left), address_orders(right))
+        return compare(pa.array(first.astype(np.uint32), mask=nulls_of(left, right)), second.astype(np.uint32))
+
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
         if arguments[0].kind != "ip":
             return None
-        compare = getattr(pc, comparison)
-        return lambda left, right: compare(address_orders(left), address_orders(right))
+        return kernel
 
     return choose
 

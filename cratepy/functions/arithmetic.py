@@ -16,7 +16,8 @@ from cratepy import limits
 from cratepy.errors import RowDivisionByZero, RowOverflow
 from cratepy.functions import intervals
 from cratepy.functions.arrow_kernels import checked_arithmetic, float_power
-from cratepy.functions.signatures import Declaration, Signature, signatures
+from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
+from cratepy.functions.time_kernels import differences
 from cratepy.functions.values import (
     DAY_MS,
     EXACT_CONTEXT,
@@ -215,6 +216,15 @@ def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
     return choose
 
 
+def _arithmetic_arrow(symbol: str) -> ArrowMaker:
+    def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+        if result.kind == "interval" and all(argument.is_timestamp for argument in arguments):
+            return differences
+        return checked_arithmetic(symbol)(arguments, result)
+
+    return choose
+
+
 def _decimal_sql(symbol: str, arguments: tuple[DataType, ...], result: DataType) -> str | None:
     """The engine's decimals, if one is known to hold the exact result."""
     if result.bounds is None:
@@ -287,7 +297,7 @@ def _arithmetic(symbol: str, texts: tuple[str, ...], strict: tuple[Signature, ..
         signatures=signatures(*texts) + strict,
         row_of=_arithmetic_row(symbol),
         sql=_arithmetic_sql(symbol),
-        arrow=checked_arithmetic(symbol),
+        arrow=_arithmetic_arrow(symbol),
         doc=f"a {symbol} b",
     )
 

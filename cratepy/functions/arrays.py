@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from cratepy.errors import BadRequest, SQLParseError, UnsupportedFeature
 from cratepy.functions.arithmetic import decimal_quotient
+from cratepy.functions.list_kernels import extremes, first_lengths, lengths, overlaps
 from cratepy.functions.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.values import checked_integer, decimal_of, exact_total, numeric_text, order_key
@@ -251,18 +252,31 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         aliases=("op_&&",),
         signatures=signatures("E[],E[] -> boolean"),
         row_of=_overlap_row,
+        arrow=overlaps,
         doc="whether the arrays share an element",
     ),
     _array("array_position", ("E[],E -> integer", "E[],E,integer -> integer"), _position_row),
-    _array("array_upper", "E[],integer -> integer", _upper_row, aliases=("array_length",)),
+    _array(
+        "array_upper",
+        "E[],integer -> integer",
+        _upper_row,
+        aliases=("array_length",),
+        arrow=lambda _a, _r: first_lengths,
+    ),
     _array("array_lower", "E[],integer -> integer", _lower_row),
     _array("array_slice", "E[],integer,integer -> E[]", lambda _a, _r: _slice),
     _array("array_set", ("E[],integer[],E[] -> E[]", "E[],integer,E -> E[]"), _set_row),
     Declaration(
-        name="array_min", signatures=signatures(*(f"{n}[] -> {n}" for n in _ORDERED)), row_of=_extreme_row(min)
+        name="array_min",
+        signatures=signatures(*(f"{n}[] -> {n}" for n in _ORDERED)),
+        row_of=_extreme_row(min),
+        arrow=extremes(is_largest=False),
     ),
     Declaration(
-        name="array_max", signatures=signatures(*(f"{n}[] -> {n}" for n in _ORDERED)), row_of=_extreme_row(max)
+        name="array_max",
+        signatures=signatures(*(f"{n}[] -> {n}" for n in _ORDERED)),
+        row_of=_extreme_row(max),
+        arrow=extremes(is_largest=True),
     ),
     Declaration(
         name="array_sum",
@@ -284,11 +298,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("numeric[] -> numeric", "double[] -> double"),
         row_of=_average_row,
     ),
-    Declaration(name="collection_count", signatures=signatures("E[] -> bigint"), row=len),
+    Declaration(name="collection_count", signatures=signatures("E[] -> bigint"), row=len, arrow=lambda _a, _r: lengths),
     Declaration(
         name="cardinality",
         signatures=signatures("E[] -> integer"),
         row=len,
+        arrow=lambda _a, _r: lengths,
         doc="the number of elements (PostgreSQL)",
     ),
 )

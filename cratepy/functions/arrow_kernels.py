@@ -7,15 +7,14 @@ silently; these are Arrow's checked kernels (2 M rows in 10 ms). Where the resul
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import RowOverflow
+from cratepy.functions.kernel_results import Partly, flags, only_value
 from cratepy.functions.values import DAY_MS, INTEGER_RANGES, overflow_word
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type
@@ -126,97 +125,14 @@ def _starts_of_days(days: Any, step: int) -> Any:
     return (months - months % step).astype("datetime64[M]").astype("datetime64[ms]").astype(np.int64)
 
 
-def only_value(array: Any) -> str | None:
-    """The value all rows have; None if there is none."""
-    return array[0].as_py() if is_repeated(array) else None
+def of_floats(compute: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
+    """The kernel of a function of doubles. Rows for which it has anything but a finite number are left."""
 
+    def kernel(*arrays: Any) -> Partly:
+        found = compute(*arrays)
+        return Partly(found, flags(pc.invert(pc.is_finite(found))))
 
-def is_repeated(array: Any) -> bool:
-    """Whether all rows have one value, as they have where the engine passes a constant."""
-    if len(array) == 0 or array.null_count:
-        return False
-    codes = value_codes(array)
-    return codes[1:].equals(codes[:-1]) or array[1:].equals(array[:-1])
-
-
-def value_codes(array: Any) -> Any:
-    """Equal codes mean equal values. Texts out of one dictionary have equal views, so their characters need not be looked at."""
-    if array.type != pa.string_view():
-        return array
-    return pa.Array.from_buffers(pa.binary(16), len(array), array.buffers()[:2], offset=array.offset)
-
-
-def checked_floats(name: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
-    """Arrow's function of one double. A batch for which it has anything but finite numbers is left to the row function."""
-
-    def kernel(array: Any) -> Any:
-        found = getattr(pc, name)(array)
-        return found if pc.all(pc.is_finite(found), min_count=0).as_py() else None
-
-    return lambda arguments, _result: kernel if arguments == (DOUBLE,) else None
-
-
-#: What RE2 has no words for or means differently from Java: look-around, references, possessive quantifiers, classes by name.
-_NOT_RE2: Final = re.compile(r"\(\?[=!<>]|\\[1-9kKpPbBwWsSdDQEZGhHvVRX]|[*+?}]\+|\[\[|&&")
-_JAVA_GROUP: Final = re.compile(r"\$(\d)(?!\d)")
-
-
-def replaced_parts(texts: Any, olds: Any, news: Any) -> Any | None:
-    """replace() of an array, if what is replaced by what is the same for all rows and the result surely is not too large."""
-    old, new = only_value(olds), only_value(news)
-    if not old or new is None:
-        return None
-    given = texts.cast(pa.string())
-    if not _stays_small(given, len(old.encode()), new):
-        return None
-    return pc.replace_substring(given, old, new).cast(pa.string_view())
-
-
-def _stays_small(texts: Any, shortest: int, new: str, groups: int = 0) -> bool:
-    """Whether a batch fits its limit if all of it is matches of the shortest length; each group may hold its match."""
-    matches = texts.nbytes // shortest + len(texts)
-    return bool(matches * len(new.encode()) + texts.nbytes * (1 + groups) <= limits.KERNEL_BATCH_BYTES_MAX)
-
-
-def replaced_text(texts: Any, patterns: Any, replacements: Any, flags: Any = None) -> Any | None:
-    """regexp_replace of an array by RE2, if pattern, replacement and flags are the same for all rows and mean the same."""
-    pattern, replacement = only_value(patterns), only_value(replacements)
-    letters = "" if flags is None else only_value(flags)
-    if pattern is None or replacement is None or letters not in ("", "g") or not _is_plain_pattern(pattern, texts):
-        return None
-    rewritten = _JAVA_GROUP.sub(lambda match: f"\\{match[1]}", replacement.replace("\\", "\\\\"))
-    given = texts.cast(pa.string())
-    if "$" in rewritten or "\\" in replacement or not _stays_small(given, 1, replacement, replacement.count("$")):
-        return None
-    try:
-        found = pc.replace_substring_regex(given, pattern, rewritten, max_replacements=None if letters == "g" else 1)
-    except pa.ArrowInvalid:
-        return None
-    return found.cast(pa.string_view())
-
-
-def matched_text(texts: Any, patterns: Any) -> Any | None:
-    """``~`` of an array by RE2 (the whole text must match), if the pattern is the same for all rows and means the same."""
-    pattern = only_value(patterns)
-    if pattern is None or not _is_plain_pattern(pattern, texts):
-        return None
-    try:
-        return pc.match_substring_regex(texts.cast(pa.string()), rf"\A(?s:{pattern})\z")
-    except pa.ArrowInvalid:
-        return None
-
-
-def matched_one(text: str, pattern: str) -> bool | None:
-    """The same for one text; None if the pattern is not RE2's."""
-    found = matched_text(pa.array([text], pa.string()), pa.array([pattern], pa.string()))
-    return None if found is None else bool(found[0].as_py())
-
-
-def _is_plain_pattern(pattern: str, texts: Any) -> bool:
-    """``$`` before a line break at the end of the text matches in Java and not in RE2."""
-    if _NOT_RE2.search(pattern):
-        return False
-    return "$" not in pattern or not pc.any(pc.match_substring(texts.cast(pa.string()), "\n")).as_py()
+    return lambda arguments, _result: kernel if all(argument == DOUBLE for argument in arguments) else None
 
 
 def _as_integer(array: Any) -> Any:

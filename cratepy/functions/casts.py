@@ -2,7 +2,7 @@
 
 In: a SQL value and its type, the type wanted. Out: a SQL value of that type. Whether the cast is allowed at all is
 :mod:`cratepy.functions.conversions`. The engine casts natively where its own cast means the same (see
-``execution.engine.casting``); constants, rows and everything else come here.
+:mod:`cratepy.functions.engine_casts`); constants, rows and everything else come here.
 
 Source: CrateDB's type classes as their answers show. Where CrateDB's casts lie (out of range saturates, NaN is 0, wide
 numerics wrap) they are errors here. The words: ``Cannot cast value `x` to type `y```.

@@ -21,7 +21,7 @@ from cratepy.functions import intervals
 from cratepy.functions.arrow_kernels import truncated_timestamps
 from cratepy.functions.intervals import DAY_MS, civil_from_days, days_from_civil
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.functions.time_kernels import by_day, shifted, time_kernel
+from cratepy.functions.time_kernels import by_day, interval_seconds, shifted, time_kernel
 from cratepy.functions.values import checked_integer
 from cratepy.model.types import DataType
 
@@ -130,6 +130,12 @@ def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
             _truncated(value[0], 12) * _YEAR_S + _part(value[0], 1, 12) * _MONTH_S + value[1] * 86_400 + value[2] / 1000
         )
     return lambda timestamp: timestamp / 1000
+
+
+def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    if arguments[0].kind == "interval":
+        return interval_seconds
+    return time_kernel(lambda values: values / 1000, 0)(arguments, result)
 
 
 # --- truncating ------------------------------------------------------------------------------------------------------
@@ -321,7 +327,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="extract_epoch",
         signatures=signatures("timestamp -> double", "timestamptz -> double", "date -> double", "interval -> double"),
         row_of=_epoch_row,
-        arrow=time_kernel(lambda values: values / 1000, 0),
+        arrow=_epoch_arrow,
         doc="seconds since 1970, or the length in seconds",
     ),
     Declaration(

@@ -14,11 +14,12 @@ from typing import Any, Final
 
 from cratepy.clock import SystemClock
 from cratepy.errors import RowDivisionByZero, RowOverflow, SQLParseError
-from cratepy.functions.arrow_kernels import checked_arithmetic, checked_floats, rounded_floats
+from cratepy.functions.arrow_kernels import checked_arithmetic, of_floats, rounded_floats
 from cratepy.functions.decimals import DECIMAL_FUNCTIONS
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.texts_of_numbers import float_text
 from cratepy.functions.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text
+from cratepy.model import compute as pc
 from cratepy.model.ordered_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX
 from cratepy.model.types import DataType, decimal_digits
 
@@ -136,6 +137,14 @@ def _logarithm(value: float, base: float | None = None) -> float:
     return result
 
 
+def _logarithms(values: Any, bases: Any = None) -> Any:
+    if bases is None:
+        return pc.log10(values)
+    below = pc.ln(bases)
+    # An infinite divisor would hide that the base is none.
+    return pc.divide(pc.ln(values), pc.if_else(pc.and_(pc.is_finite(below), pc.not_equal(below, 0)), below, math.nan))
+
+
 def _natural(value: float) -> float:
     return math.log(value) if value > 0 else _bad_logarithm(value)
 
@@ -203,15 +212,18 @@ def _real_or_numeric(name: str, function: Callable[..., float]) -> Callable[...,
     return make
 
 
-def _function(name: str, function: Callable[..., float], *, sql: bool = False, doc: str = "") -> Declaration:
+def _function(name: str, function: Callable[..., float], *, sql: str | None = None, doc: str = "") -> Declaration:
+    """Without ``sql`` of the engine it is Arrow's function of that name."""
+
     def template(_arguments: tuple[DataType, ...], result: DataType) -> str | None:
-        return f"{name}({{0}})" if sql and result.kind != "numeric" else None
+        return sql if result.kind != "numeric" else None
 
     return Declaration(
         name=name,
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=_real_or_numeric(name, function),
         sql=template,
+        arrow=None if sql else of_floats(lambda values: getattr(pc, name)(values)),
         doc=doc,
     )
 
@@ -235,6 +247,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             if result.kind == "numeric"
             else _sign
         ),
+        arrow=of_floats(lambda x: pc.if_else(pc.equal(x, 0), x, pc.sign(x))),
         doc="-1, 0 or 1",
     ),
     Declaration(
@@ -272,7 +285,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="sqrt",
-        arrow=checked_floats("sqrt"),
+        arrow=of_floats(lambda x: pc.sqrt(x)),
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["sqrt"](decimal_of(value))))
@@ -282,7 +295,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="ln",
-        arrow=checked_floats("ln"),
+        arrow=of_floats(lambda x: pc.ln(x)),
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["ln"](decimal_of(value))))
@@ -292,7 +305,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="log",
-        arrow=checked_floats("log10"),
+        arrow=of_floats(_logarithms),
         signatures=signatures("double,double -> double", "double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["log"](decimal_of(value))))
@@ -301,20 +314,21 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         doc="the logarithm to base 10 or to the base given second",
     ),
-    _function("exp", math.exp, sql=True),
+    _function("exp", math.exp, sql="exp({0})"),
     _function("sin", math.sin),
     _function("cos", math.cos),
     _function("tan", math.tan),
-    _function("cot", _cot),
+    _function("cot", _cot, sql="cot({0})"),
     _function("asin", _in_unit_range(math.asin)),
     _function("acos", _in_unit_range(math.acos)),
     _function("atan", math.atan),
-    _function("degrees", math.degrees),
-    _function("radians", math.radians),
+    _function("degrees", math.degrees, sql="degrees({0})"),
+    _function("radians", math.radians, sql="radians({0})"),
     Declaration(
         name="atan2",
         signatures=signatures("double,double -> double", "numeric,numeric -> numeric"),
         row_of=_real_or_numeric("atan2", math.atan2),
+        arrow=of_floats(lambda y, x: pc.atan2(y, x)),
     ),
     Declaration(
         name="_narrowed_sum",

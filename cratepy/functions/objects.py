@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from cratepy.functions.arrays import element_at
 from cratepy.functions.casts import json_value_as, to_json_value
+from cratepy.functions.list_kernels import elements_at
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.types import JSON_TEXT_KINDS, DataType
 
@@ -42,6 +43,13 @@ def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
     return lambda value, name: json_value_as(_part(value, name), result)
 
 
+def _subscript_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    is_element = arguments[0].element == result and arguments[1].is_integer
+    return (
+        elements_at if is_element and result.kind not in ("array", "undefined", "geo_point", "float_vector") else None
+    )
+
+
 def _null_or_empty(value: Any) -> bool:
     return value is None or len(value) == 0
 
@@ -64,6 +72,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "undefined,text -> undefined",
         ),
         row_of=_subscript_row,
+        arrow=_subscript_arrow,
         doc="an element of an array or a part of an object",
     ),
     Declaration(name="object_keys", signatures=signatures("object -> text[]"), row=lambda value: list(value)),

@@ -14,13 +14,12 @@ Source: CrateDB's operators. Comparisons other than equality exist for primitive
 
 from __future__ import annotations
 
-import ipaddress
 import operator
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.errors import SQLParseError
-from cratepy.functions.addresses import ordered_addresses
+from cratepy.functions.addresses import in_network, in_networks, ordered_addresses
+from cratepy.functions.list_kernels import COMPARISONS, quantified
 from cratepy.functions.signatures import Declaration, Signature, signatures
 from cratepy.functions.values import (
     order_key,
@@ -157,18 +156,6 @@ def _concat_sql(_arguments: tuple[DataType, ...], result: DataType) -> str | Non
     return "({0} || {1})" if result.kind == "text" else None
 
 
-def _in_network(address: str, block: str) -> bool:
-    """CIDR with a short IPv4 prefix allowed: ``192.168/16``."""
-    prefix, slash, length = block.partition("/")
-    if slash and ":" not in prefix:
-        prefix += ".0" * (3 - prefix.count("."))
-    try:
-        network = ipaddress.ip_network(f"{prefix}/{length}" if slash else prefix, strict=False)
-    except ValueError as error:
-        raise SQLParseError(f"Invalid CIDR block: {block}") from error
-    return ipaddress.ip_address(address) in network
-
-
 def leaf_values(array: list[Any], depth: int) -> list[Any]:
     """The elements of a nested array, ``depth`` levels taken away."""
     for _ in range(depth):
@@ -228,11 +215,10 @@ def _comparison(symbol: str, candidates: tuple[Signature, ...]) -> Declaration:
         signatures=candidates,
         row_of=_comparison_row(symbol),
         sql=_comparison_sql(symbol),
-        arrow=ordered_addresses(_ARROW_ORDERS[symbol]) if symbol in _ARROW_ORDERS else None,
+        arrow=None if symbol in ("=", "<>") else ordered_addresses(COMPARISONS[symbol]),
     )
 
 
-_ARROW_ORDERS: Final = {"<": "less", "<=": "less_equal", ">": "greater", ">=": "greater_equal"}
 _EQUALITY: Final = signatures("E,E -> boolean")
 _ORDER: Final = signatures(
     *(f"{name},{name} -> boolean" for name in PRIMITIVES),
@@ -325,7 +311,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="op_<<",
         signatures=signatures("ip,text -> boolean"),
-        row=_in_network,
+        row=in_network,
+        arrow=lambda _arguments, _result: in_networks,
         doc="whether an address is in a CIDR block",
     ),
     *(
@@ -334,6 +321,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             aliases=(f"any_{symbol}",),
             signatures=_QUANTIFIED,
             row_of=quantified_row(any_of, symbol),
+            arrow=quantified(symbol, is_all=False),
             takes_null=True,
         )
         for symbol in _COMPARE
@@ -344,6 +332,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             aliases=(f"_all_{symbol}",),
             signatures=_QUANTIFIED,
             row_of=quantified_row(all_of, symbol),
+            arrow=quantified(symbol, is_all=True),
             takes_null=True,
         )
         for symbol in _COMPARE

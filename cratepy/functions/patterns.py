@@ -23,13 +23,16 @@ import regex
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
-from cratepy.functions.arrow_kernels import matched_one, matched_text, replaced_text
 from cratepy.functions.operators import all_of, any_of
+from cratepy.functions.pattern_kernels import counted_matches, matched_one, matching, replaced_matches
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.timed_matches import match_within
-from cratepy.model.types import DataType
+from cratepy.model.expressions import Call, Column, Literal
+from cratepy.model.types import BOOLEAN, TEXT, DataType
 
 _PATTERNS_CACHED: Final = 512
+_LIKE_TESTS_MAX: Final = 64
+_QUANTIFIED_LIKE: Final = re.compile("op_(?:any|all)_(not_)?(i?like)")
 _REPLACEMENT_CACHED_CHARS: Final = 1_024
 
 
@@ -135,7 +138,7 @@ _NESTED_REPETITION: Final = re.compile(r"[*+}][^()]*\)[*+{]")
 
 def _matches(text: str, pattern: str) -> bool:
     if _NESTED_REPETITION.search(pattern):
-        found = matched_one(text, pattern)
+        found = matched_one(text, pattern, ignores_case=False)
         if found is not None:
             return found
     return _fits(pattern, "s", text)
@@ -143,7 +146,7 @@ def _matches(text: str, pattern: str) -> bool:
 
 def _matches_ignoring_case(text: str, pattern: str) -> bool:
     if _NESTED_REPETITION.search(pattern):
-        found = matched_one(text, f"(?i:{pattern})")
+        found = matched_one(text, pattern, ignores_case=True)
         if found is not None:
             return found
     return _fits(pattern, "i", text)
@@ -253,6 +256,22 @@ def _quantified_like(
     )
 
 
+def like_tests(call: Call) -> list[Call] | None:
+    """``column LIKE ANY (['a%', 'b%'])`` and its kin as one test for each pattern; None for any other call."""
+    match _QUANTIFIED_LIKE.fullmatch(call.function), call.arguments:
+        case re.Match() as name, (Column() as column, Literal(list() as patterns)) if (
+            0 < len(patterns) <= _LIKE_TESTS_MAX
+        ):
+            if any(
+                pattern is None or pattern.endswith("\\") or len(pattern) > limits.LIKE_PATTERN_CHARS_MAX
+                for pattern in patterns
+            ):
+                return None
+            tests = [Call(f"op_{name[2]}", (column, Literal(pattern, TEXT)), BOOLEAN) for pattern in patterns]
+            return [Call("op_not", (test,), BOOLEAN) for test in tests] if name[1] else tests
+    return None
+
+
 def _like_sql(operator: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
     return lambda arguments, _result: f"({{0}} {operator} {{1}})" if len(arguments) == 2 else None
 
@@ -298,10 +317,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         is_costly=True,
         signatures=signatures("text,text -> boolean"),
         row=_matches,
-        arrow=lambda _arguments, _result: matched_text,
+        arrow=lambda _arguments, _result: matching(ignores_case=False),
     ),
     Declaration(
-        name="op_~*", is_costly=True, signatures=signatures("text,text -> boolean"), row=_matches_ignoring_case
+        name="op_~*",
+        is_costly=True,
+        signatures=signatures("text,text -> boolean"),
+        row=_matches_ignoring_case,
+        arrow=lambda _arguments, _result: matching(ignores_case=True),
     ),
     *_quantified_declarations(),
     Declaration(
@@ -309,7 +332,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         is_costly=True,
         signatures=signatures("text,text,text -> text", "text,text,text,text -> text"),
         row=regexp_replace,
-        arrow=lambda _arguments, _result: replaced_text,
+        arrow=lambda _arguments, _result: replaced_matches,
         doc="the first match (all with flag g) replaced; $1 is a group",
     ),
     Declaration(
@@ -319,6 +342,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "text,text -> integer", "text,text,integer -> integer", "text,text,integer,text -> integer"
         ),
         row=_regexp_count,
+        arrow=lambda arguments, _result: counted_matches if len(arguments) == 2 else None,
     ),
     Declaration(
         name="regexp_instr",

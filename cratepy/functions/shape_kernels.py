@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions import shape_relations
-from cratepy.functions.arrow_kernels import only_value
+from cratepy.functions.kernel_results import only_value
 
 
 @functools.lru_cache(maxsize=16)

@@ -31,8 +31,7 @@ from cratepy.records import dataclass
 TemplateChooser = Callable[[tuple[DataType, ...], DataType], str | None]
 #: Chooses a row function by the types of the arguments and of the result.
 RowMaker = Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]
-#: Chooses an Arrow kernel in the same way; None: none for these types. A kernel that gives None leaves its batch to the
-#: row function.
+#: Chooses an Arrow kernel in the same way; None: none for these types. What a kernel may give: :mod:`kernel_results`.
 ArrowMaker = Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]
 
 

@@ -16,14 +16,15 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions import blake3
-from cratepy.functions.arrow_kernels import replaced_parts
 from cratepy.functions.casts import text_of
 from cratepy.functions.java_format import java_format
+from cratepy.functions.pattern_kernels import first_groups
 from cratepy.functions.patterns import regexp_matches
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
+from cratepy.functions.text_kernels import joined_elements, joined_texts, padding, replaced_parts, split_texts
 from cratepy.model.expressions import Call, Literal
 from cratepy.model.names import quote_identifier
-from cratepy.model.types import DataType
+from cratepy.model.types import TEXT, DataType
 
 #: CrateDB's limit for the length of lpad and rpad.
 _PAD_CHARS_MAX: Final = 50_000
@@ -275,12 +276,16 @@ def _text(
     types: str | tuple[str, ...],
     row: Callable[..., Any],
     *,
-    sql: str | None = None,
+    sql: str | TemplateChooser | None = None,
+    arrow: Callable[..., Any] | None = None,
     aliases: tuple[str, ...] = (),
     doc: str = "",
 ) -> Declaration:
     texts = (types,) if isinstance(types, str) else types
-    return Declaration(name=name, aliases=aliases, signatures=signatures(*texts), row=row, sql=sql, doc=doc)
+    maker = None if arrow is None else lambda _arguments, _result: arrow
+    return Declaration(
+        name=name, aliases=aliases, signatures=signatures(*texts), row=row, sql=sql, arrow=maker, doc=doc
+    )
 
 
 def _as_view(sql: str) -> str:
@@ -315,7 +320,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _text(
         "octet_length", "text -> integer", lambda text: len(text.encode("utf-8")), sql="CAST(octet_length({0}) AS INT)"
     ),
-    _text("bit_length", "text -> integer", lambda text: 8 * len(text.encode("utf-8"))),
+    _text(
+        "bit_length", "text -> integer", lambda text: 8 * len(text.encode("utf-8")), sql="CAST(bit_length({0}) AS INT)"
+    ),
     _text("lower", "text -> text", str.lower, sql=_as_view("lower({0})")),
     _text("upper", "text -> text", str.upper, sql=_as_view("upper({0})")),
     _text("initcap", "text -> text", _initcap),
@@ -328,6 +335,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("text,integer -> text", "text,integer,integer -> text", "text,text -> text"),
         row_of=_substring_row,
         sql=_substring_sql,
+        arrow=lambda _arguments, _result: first_groups,
         doc="characters from a position, or the part that matches a pattern",
     ),
     _text("left", "text,integer -> text", _left, sql=_as_view("left({0}, {1})")),
@@ -336,11 +344,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         "lpad",
         ("text,integer -> text", "text,integer,text -> text"),
         lambda t, n, fill=" ": _pad(t, n, fill, left=True),
+        arrow=padding("lpad", _PAD_CHARS_MAX),
     ),
     _text(
         "rpad",
         ("text,integer -> text", "text,integer,text -> text"),
         lambda t, n, fill=" ": _pad(t, n, fill, left=False),
+        arrow=padding("rpad", _PAD_CHARS_MAX),
     ),
     _text("repeat", "text,integer -> text", _repeat),
     Declaration(
@@ -351,7 +361,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         arrow=lambda _arguments, _result: replaced_parts,
     ),
     _text("translate", "text,text,text -> text", _translate, sql=_as_view("translate({0}, {1}, {2})")),
-    _text("trim", ("text -> text", "text,text -> text", "text,text,text -> text"), _trim),
+    _text(
+        "trim",
+        ("text -> text", "text,text -> text", "text,text,text -> text"),
+        _trim,
+        sql=lambda arguments, _result: _as_view("btrim({args})") if len(arguments) < 3 else None,
+    ),
     _text("btrim", ("text -> text", "text,text -> text"), _trim, sql=_as_view("btrim({args})")),
     _text(
         "ltrim",
@@ -377,6 +392,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="string_to_array",
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
         row=_string_to_array,
+        arrow=lambda arguments, _result: split_texts if len(arguments) == 2 else None,
         takes_null=True,
     ),
     _text("quote_ident", "text -> text", quote_identifier),
@@ -413,12 +429,19 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=_filled_up,
     ),
     Declaration(name="_with_blanks", signatures=signatures("char -> text"), row=lambda text: text, sql="{0}"),
-    Declaration(name="concat_ws", signatures=signatures("text... -> text"), row=_concat_ws, takes_null=True),
+    Declaration(
+        name="concat_ws",
+        signatures=signatures("text... -> text"),
+        row=_concat_ws,
+        arrow=lambda _arguments, _result: joined_texts,
+        takes_null=True,
+    ),
     Declaration(name="format", signatures=signatures("text,V... -> text"), row_of=_format_row, takes_null=True),
     Declaration(
         name="array_to_string",
         signatures=signatures("E[],text -> text", "E[],text,text -> text"),
         row_of=_array_to_string_row,
+        arrow=lambda arguments, _result: joined_elements if arguments[0].element == TEXT else None,
         takes_null=True,
         doc="the elements' texts joined by a separator",
     ),

@@ -6,7 +6,6 @@ timestamp that is not cast is another form, :mod:`cratepy.protocols.values`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pyarrow as pa
@@ -35,17 +34,10 @@ def timestamp_text(timestamp_ms: int) -> str:
     return f"{date_text(timestamp_ms)} {clock}{part}"
 
 
-def timestamp_texts(slow: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """:func:`timestamp_text` or :func:`date_text` of an array; ``slow`` takes the arrays with years that need a sign."""
-
-    def kernel(array: Any) -> Any:
-        times = array.cast(pa.timestamp("ms"))
-        ends = pc.min_max(times.cast(pa.int64())).as_py()
-        if ends["min"] is not None and not _FIRST_MS <= ends["min"] <= ends["max"] <= _LAST_MS:
-            return slow(array)
-        texts = array.cast(pa.string())
-        if not pa.types.is_date(array.type):
-            texts = pc.replace_substring_regex(texts, _ZEROS, r"\1")
-        return texts.cast(pa.string_view())
-
-    return kernel
+def timestamp_texts(array: Any) -> Any:
+    """:func:`timestamp_text` or :func:`date_text` of an array; None if it has years that need a sign."""
+    ends = pc.min_max(array.cast(pa.timestamp("ms")).cast(pa.int64())).as_py()
+    if ends["min"] is not None and not _FIRST_MS <= ends["min"] <= ends["max"] <= _LAST_MS:
+        return None
+    texts = array.cast(pa.string())
+    return texts if pa.types.is_date(array.type) else pc.replace_substring_regex(texts, _ZEROS, r"\1")

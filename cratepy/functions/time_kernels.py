@@ -11,8 +11,8 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.arrow_kernels import is_repeated
 from cratepy.functions.intervals import DAY_MS
+from cratepy.functions.kernel_results import Partly, is_repeated, nulls_of, numbers
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow
@@ -20,6 +20,11 @@ from cratepy.model.types import DataType
 
 #: Beyond it sums of milliseconds could overflow.
 _MS_MAX: Final = 2**60
+#: Two times within it are fewer days apart than an interval holds.
+_DIFFERENCE_MS_MAX: Final = 2**56
+_NS_PER_MS: Final = 1_000_000
+#: Arrow's MONTH_DAY_NANO.
+_INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
 _PATTERN_PARTS_MAX: Final = 64
 _PATTERN_CHARS_MAX: Final = 512
 
@@ -96,3 +101,23 @@ def formatted(
         )
         end = found.end()
     return pc.binary_join_element_wise(*texts, pattern[end:], "")
+
+
+def differences(left: Any, right: Any) -> Partly:
+    """Of timestamps, as intervals of days and time."""
+    first, second = numbers(left), numbers(right)
+    is_far = (np.minimum(first, second) < -_DIFFERENCE_MS_MAX) | (np.maximum(first, second) > _DIFFERENCE_MS_MAX)
+    rest = np.fmod(between := np.where(is_far, 0, first - second), DAY_MS)
+    parts: np.ndarray = np.zeros(len(left), _INTERVAL)
+    parts["days"], parts["nanoseconds"] = (between - rest) // DAY_MS, rest * _NS_PER_MS
+    nulls = nulls_of(left, right)
+    validity = None if nulls is None else pa.array(~nulls).buffers()[1]
+    buffers = [validity, pa.py_buffer(parts.view(np.uint8))]
+    return Partly(pa.Array.from_buffers(pa.month_day_nano_interval(), len(left), buffers), is_far)
+
+
+def interval_seconds(intervals: Any) -> Partly:
+    """Those with months are left."""
+    parts = np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), intervals.offset * _INTERVAL.itemsize)
+    lengths = parts["days"] * (DAY_MS / 1000) + parts["nanoseconds"] // _NS_PER_MS / 1000
+    return Partly(pa.array(lengths, mask=nulls_of(intervals)), parts["months"] != 0)

@@ -80,7 +80,7 @@ def numeric_text(value: decimal.Decimal, data_type: DataType | None = None) -> s
     """
     if data_type is not None and data_type.scale is not None:
         value = value.quantize(decimal.Decimal(1).scaleb(-data_type.scale), context=DECIMAL_CONTEXT)
-        return format(value, "f")
+        return format(value if value else value.copy_abs(), "f")
     power = value.adjusted()
     if power >= WHOLE_DIGITS_MAX and value:
         raise RowOverflow(out_of_range().message)

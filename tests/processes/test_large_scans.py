@@ -88,6 +88,12 @@ QUERIES = [
         )
     ),
     "SELECT count(*) FROM logs WHERE level LIKE '%22'",
+    "SELECT min(id), max(id), min(day), max(day), max(price), min(status) FROM logs",
+    "SELECT min(id), max(id), max(x), min(far) FROM facts",
+    "SELECT min(id), count(*) FROM logs",
+    f"SELECT {', '.join(f'sum(status + {n})' for n in range(12))} FROM logs",
+    "SELECT 1, status, status + 1, status, 'x' || (status + 1), count(*) FROM logs GROUP BY 1, 2, 3, 4, 5",
+    "SELECT 1, 2, count(*) FROM logs WHERE id < 0 GROUP BY 1, 2",
     "SELECT agent, count(*), max(agent) FROM logs WHERE id > status GROUP BY 1",
     "SELECT right(agent, 1), length(level), status % 2, sum(id) FROM logs WHERE level LIKE '%1' GROUP BY 1, 2, 3",
     "SELECT 'code ' || status % 7, count(DISTINCT agent) FROM logs GROUP BY 1",
@@ -154,9 +160,21 @@ def test_all_ways_give_the_same(session, duck, sql):
     ],
 )
 def test_a_path_reads_less(session, path, sql):
-    assert any(figure(session, sql, "read") < ROWS / 20 for _ in range(12))
+    assert any(figure(session, sql, "read") < ROWS / 20 for _ in polls(10))
     session.execute(f"SET closed_access_paths = '{path}'")
     assert figure(session, sql, "read") > ROWS / 2
+
+
+def test_extremes_are_read_from_the_blocks_that_have_them_unless_they_were_deleted(session):
+    session.execute("CREATE TABLE ticks AS SELECT n, -n / 2.0::float8 AS x FROM generate_series(1, 600000) g(n)")
+    session.execute("REFRESH TABLE ticks")
+    sql = "SELECT max(n), min(x) FROM ticks"
+    assert figure(session, sql, "read") <= limits.SEGMENT_BLOCK_ROWS
+    assert session.execute(sql).fetchall() == [(600_000, -300_000)]
+    session.execute("DELETE FROM ticks WHERE n > 599000")
+    assert session.execute(sql).fetchall() == [(599_000, -299_500)]
+    session.execute("INSERT INTO ticks VALUES (NULL, 'NaN'), (NULL, '-Infinity')")
+    assert str(session.execute("SELECT max(n), min(x), max(x) FROM ticks").fetchall()) == "[(599000, -inf, nan)]"
 
 
 def test_a_function_of_a_key_is_computed_once_for_each_value(session):
@@ -291,6 +309,15 @@ def test_explain_names_what_runs_in_python(session):
         "EXPLAIN SELECT initcap(s), upper(s), date_format(id), split_part(s, ' ', 2) FROM facts"
     )
     assert plan.endswith("In Python, row by row: initcap")
+    ((plan,),) = session.execute(
+        "EXPLAIN SELECT s::uuid, s::int, s LIKE ANY(['a%']), 'a' = ANY(string_to_array(s, ' ')) FROM facts"
+    )
+    assert plan.endswith("In Python, row by row: text::uuid")
+
+
+def test_explain_analyze_counts_the_rows_that_a_kernel_left_to_python(session):
+    sql = "EXPLAIN ANALYZE SELECT sum((CASE WHEN id <= 5 THEN '+' ELSE '' END || id)::bigint) FROM facts"
+    assert "In Python, row by row: text::bigint (5 rows)" in session.execute(sql).fetchall()[-1][0]
 
 
 def test_each_node_tells_its_work_and_rows_travel_compressed(cluster):

@@ -13,7 +13,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
-from cratepy.execution.engine.measures import FRAMES, operator_lines
+from cratepy.execution.engine.measures import FRAMES, frame_lines
 from cratepy.execution.jobs import Operation
 from cratepy.model.plan import QueryPlan
 
@@ -52,7 +52,7 @@ class Profiles:
             )
             # What has failed has no plan to ask.
             if not isinstance(sys.exception(), Exception):
-                lines += [line for frame in frames for line in operator_lines(frame.execution_plan(), 1)]
+                lines += [line for frame in frames for line in frame_lines(*frame)]
             if len(self._lines) > limits.PROFILES_MAX:
                 del self._lines[next(iter(self._lines))]
 

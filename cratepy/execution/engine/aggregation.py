@@ -22,7 +22,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import SQLParseError
-from cratepy.execution.engine.casting import arrow_cast, arrow_name
 from cratepy.execution.engine.expressions import SORTED_BY, Text, direction, render, sort_keys
 from cratepy.execution.engine.failures import exhausted
 from cratepy.execution.engine.guarding import guarded_arguments
@@ -33,6 +32,7 @@ from cratepy.functions.arithmetic import decimal_quotient
 from cratepy.functions.array_collectors import ArrayCollector, array_collector
 from cratepy.functions.collectors import Collector, collector
 from cratepy.functions.distinct import exact_count
+from cratepy.functions.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, value_of
 from cratepy.functions.numeric_bounds import bounded_result
 from cratepy.functions.registry import aggregate_of, window_of

@@ -22,33 +22,36 @@ from cratepy.errors import CrateError
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.decorrelate import without_subqueries
 from cratepy.execution.engine.expressions import Text
-from cratepy.execution.engine.inputs import ROW_MARKER, FragmentInput, ParquetFiles, Series, bind, unread_bytes
+from cratepy.execution.engine.inputs import FragmentInput, Series, bind
 from cratepy.execution.engine.kernels import BatchTooLarge, Notes, encoded, weighed
+from cratepy.execution.engine.layout import (
+    BATCH_ROWS,
+    LONG_BATCH_ROWS,
+    NARROW_BATCH_ROWS,
+    ONE_PARTITION_ROWS_MAX,
+    has_join,
+    session_kind,
+)
 from cratepy.execution.engine.measures import FRAMES
-from cratepy.execution.engine.parquet import register_parquet
+from cratepy.execution.engine.registering import register_inputs
 from cratepy.execution.engine.render import Renderer
 from cratepy.execution.engine.sessions import SessionKind, Sessions, Way, hash_function
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
 from cratepy.execution.engine.substitution import substituted
-from cratepy.execution.engine.trees import nodes
 from cratepy.functions.evaluate import children, value_of
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, arrow_type, from_arrow
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
-    Apply,
     ExchangeInput,
     Item,
-    Join,
     OutputColumn,
     Project,
     Relation,
-    SetOperation,
     output_columns,
 )
-from cratepy.model.relations import children as relation_children
 from cratepy.model.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
 
@@ -57,29 +60,16 @@ if TYPE_CHECKING:
 
     from cratepy.execution.engine.loop import LoopThread
 
-#: Inputs with fewer rows than this run in one partition: starting threads costs more.
-_ONE_PARTITION_ROWS_MAX: Final = 16_384
 #: Up to so many rows evaluate() computes in Python; DataFusion needs a millisecond to start.
 _PYTHON_ROWS_MAX: Final = 256
-_BATCH_ROWS: Final = 8_192
-#: Fewer batches wake threads less often, and each of a streamed input takes the interpreter's lock.
-_LONG_BATCH_ROWS: Final = 32_768
-#: Partitions for each thread of a fragment with a join. The task that has built a hash table wakes those that wait for it, and the last of
-#: them waits for the same thread (tokio's LIFO slot, which no other may steal from). With one each, a thread would idle.
-_JOIN_PARTITIONS: Final = 2
-#: What spills holds many batches at once, so with a small pool they have to be short.
-_POOL_BYTES_A_ROW: Final = 16 * limits.KIB
-_SHARED_BUILD_ROWS_MAX: Final = 2_000_000
-
-_BATCH_ROWS_OF: Final = {Way.NARROW: 128, Way.NARROWEST: 4}
 
 
 def _next_way(ways: list[Way], error: BaseException) -> bool:
     """Whether there is another way after the first of these has failed; then it is the first."""
     tried = ways.pop(0)
     if failures.is_batch_too_large(error):
-        ways[:] = [way for way in _BATCH_ROWS_OF if tried not in _BATCH_ROWS_OF or way.value > tried.value]
-    elif not failures.is_exhausted(error) or tried in _BATCH_ROWS_OF:
+        ways[:] = [way for way in NARROW_BATCH_ROWS if tried not in NARROW_BATCH_ROWS or way.value > tried.value]
+    elif not failures.is_exhausted(error) or tried in NARROW_BATCH_ROWS:
         return False
     return bool(ways)
 
@@ -106,7 +96,7 @@ class _Fragment:
         frame = self.session.sql(self.sql, param_values=self.text.parameters)
         self.release()
         if (measured := FRAMES.get()) is not None:
-            measured.append(frame)
+            measured.append((frame, self.notes.rows_in_python))
         return frame
 
 
@@ -146,14 +136,14 @@ class Engine:
 
     def prepare(self) -> None:
         """Do on this thread what the first fragment would wait for: load the library, make a session."""
-        kind = SessionKind(1, _BATCH_ROWS, Way.SPILLING, False)
+        kind = SessionKind(1, BATCH_ROWS, Way.SPILLING, False)
         self._sessions.put_back(self._sessions.take(kind), kind)
 
     def release_unused(self) -> None:
         """Have the engine's allocator give back what is free. It has no call for that, and does it only while its threads allocate."""
         if self._loop is not None:
             kind = SessionKind(
-                self._partitions, _LONG_BATCH_ROWS, Way.PARALLEL, False, memory_bytes=limits.ENGINE_MEMORY_BYTES
+                self._partitions, LONG_BATCH_ROWS, Way.PARALLEL, False, memory_bytes=limits.ENGINE_MEMORY_BYTES
             )
             self._sessions.take(kind).sql("SELECT count(DISTINCT value) FROM generate_series(1, 524288)").collect()
 
@@ -294,10 +284,10 @@ class Engine:
     # --- preparing ---
 
     def _ways(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> list[Way]:
-        ways = [Way.SPILLING, Way.MERGING] if _has_join(relation) else [Way.SPILLING]
+        ways = [Way.SPILLING, Way.MERGING] if has_join(relation) else [Way.SPILLING]
         if not is_open(AccessPath.IN_MEMORY, context.settings):
             return ways[-1:]
-        if self._partitions > 1 and sum(one.row_count for one in inputs) > _ONE_PARTITION_ROWS_MAX:
+        if self._partitions > 1 and sum(one.row_count for one in inputs) > ONE_PARTITION_ROWS_MAX:
             return [Way.PARALLEL, *ways]
         return ways
 
@@ -316,60 +306,23 @@ class Engine:
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)
         sql = Renderer(text, guard, gathers_sides=way is Way.MERGING).sql(flat)
         series_check = guard.number_check() if any(isinstance(one, Series) for one in inputs) else ""
-        partitions = self._partitions * (_JOIN_PARTITIONS if _has_join(flat) else 1) if way is Way.PARALLEL else 1
-        batch_rows = min(guard.batch_rows, _BATCH_ROWS_OF.get(way, _BATCH_ROWS))
-        if (
-            way is Way.PARALLEL
-            and batch_rows == _BATCH_ROWS
-            and not text.kernels
-            and memory_bytes >= limits.ENGINE_MEMORY_BYTES
-        ):
-            batch_rows = _LONG_BATCH_ROWS
-        if way is not Way.PARALLEL:
-            batch_rows = min(batch_rows, max(_BATCH_ROWS_OF[Way.NARROW], memory_bytes // _POOL_BYTES_A_ROW))
-        sides = [node.likely_rows for node in nodes(flat) if isinstance(node, Join)]
-        # If memory was exhausted the planner may have been wrong, and the engine sees how many rows there are.
-        is_chosen = bool(sides) and way is Way.PARALLEL and all(sides)
-        kind = SessionKind(
-            partitions,
-            batch_rows,
+        kind = session_kind(
+            flat,
+            inputs,
             way,
-            _has_union(flat),
-            has_small_builds=is_chosen and all(min(rows) <= _SHARED_BUILD_ROWS_MAX for rows in sides if rows),
-            has_chosen_sides=is_chosen,
-            has_long_probes=is_chosen
-            and memory_bytes >= limits.ENGINE_MEMORY_BYTES
-            and any(one.row_count > _SHARED_BUILD_ROWS_MAX for one in inputs),
-            memory_bytes=memory_bytes if memory_bytes < self._memory_bytes else 0,
+            threads=self._partitions,
+            batch_rows_max=guard.batch_rows if text.kernels or guard.batch_rows < BATCH_ROWS else LONG_BATCH_ROWS,
+            memory_bytes=memory_bytes,
+            has_own_pool=memory_bytes < self._memory_bytes,
         )
-        room = self.held_bytes_max(context) if is_open(AccessPath.WHOLE_SCANS, context.settings) else -1
-        is_reusable = not series_check and not kind.memory_bytes and batch_rows >= _BATCH_ROWS
         session = self._sessions.take(kind)
         for kernel in text.kernels:
             session.register_udf(kernel)
         for function in text.window_functions:
             session.register_udwf(function)
-        for number, one in enumerate(inputs):
-            if isinstance(one, Series):
-                session.sql(f"CREATE VIEW i{number} AS {_series_sql(one, series_check)}")
-            elif isinstance(one.files, ParquetFiles):
-                register_parquet(session, f"i{number}", one.columns, one.files)
-                is_reusable = False
-            elif (one.unread and unread_bytes(one) > room) or (
-                (way is Way.MERGING or one.is_streamed or one.files) and one.columns
-            ):
-                from cratepy.execution.engine.streamed import register_streamed
-
-                may_spill = way is not Way.PARALLEL
-                rows = batch_rows if batch_rows < _BATCH_ROWS or may_spill else _LONG_BATCH_ROWS
-                register_streamed(
-                    session, f"i{number}", one, notes, partitions=partitions, batch_rows=rows, compacts=may_spill
-                )
-                is_reusable = False
-            else:
-                room -= unread_bytes(one)
-                read = FragmentInput(one.columns, [*one.partitions, [notes.guarded(part.read) for part in one.unread]])
-                session.register_record_batches(f"i{number}", self._spread(read, partitions, _BATCH_ROWS_OF.get(way)))
+        room = self.held_bytes_max(context) if is_open(AccessPath.WHOLE_SCANS, context.settings) else -1
+        are_plain = register_inputs(session, inputs, kind, notes, room=room, series_check=series_check)
+        is_reusable = are_plain and not kind.memory_bytes and kind.batch_rows >= BATCH_ROWS
 
         def release() -> None:
             if is_reusable:
@@ -394,49 +347,12 @@ class Engine:
             min(max(asked, limits.OPERATION_MEMORY_BYTES_MIN), self._memory_bytes) if asked > 0 else self._memory_bytes
         )
 
-    def _spread(self, given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
-        """The batches as they are if they come in enough partitions, else dealt out; never an empty list."""
-        batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
-        if batch_rows is not None:
-            batches = [piece for batch in batches for piece in _slices(batch, batch_rows)]
-        schema = arrow_schema(given.columns)
-        if not given.columns:
-            batches = [pa.record_batch({ROW_MARKER: pa.nulls(b.num_rows, pa.int8())}) for b in batches]
-            schema = pa.schema([pa.field(ROW_MARKER, pa.int8())])
-        if not batches:
-            return [[pa.RecordBatch.from_arrays([pa.nulls(0, f.type) for f in schema], schema=schema)]]
-        if sum(batch.num_rows for batch in batches) <= _ONE_PARTITION_ROWS_MAX:
-            return [batches]
-        if len(batches) < partitions:
-            batches = [piece for batch in batches for piece in _pieces(batch, partitions)]
-        return [batches[i::partitions] for i in range(min(partitions, len(batches)))]
-
     def _translated(self, error: BaseException, notes: Notes, context: StatementContext) -> CrateError:
         if notes.is_stopped and not isinstance(error, CrateError):
             return failures.killed(context.job_id)
         return failures.translated(
             error, noted=notes.error, job_id=context.job_id, memory_bytes=self.memory_of(context)
         )
-
-
-def _series_sql(series: Series, check: str) -> str:
-    """The engine's own series, which neither yields (hence the check) nor survives adding to the largest number."""
-    column = series.columns[0]
-    kind = "Int32" if column.type.kind == "integer" else "Int64"
-    is_safe = max(abs(series.first), abs(series.last)) + abs(series.step) < 2**63
-    last = series.last if is_safe else series.last - series.step
-    rows = f"SELECT value FROM generate_series({series.first}, {last}, {series.step}) AS s(value)"
-    if not is_safe:
-        rows += f" UNION ALL SELECT CAST('{series.last}' AS BIGINT)"
-    return f"SELECT arrow_cast(value, '{kind}') AS c{column.id} FROM ({rows}) AS s(value) WHERE {check}(value)"
-
-
-def _pieces(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
-    return _slices(batch, max(_BATCH_ROWS, -(-batch.num_rows // count)))
-
-
-def _slices(batch: pa.RecordBatch, size: int) -> list[pa.RecordBatch]:
-    return [batch.slice(start, size) for start in range(0, batch.num_rows, size)]
 
 
 class _typed_stream:  # noqa: N801
@@ -466,18 +382,6 @@ def _typed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
         for column, field in zip(batch.columns, schema, strict=True)
     ]
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
-
-
-def _has_union(relation: Relation) -> bool:
-    return isinstance(relation, SetOperation) or any(_has_union(child) for child in relation_children(relation))
-
-
-def _has_join(relation: Relation) -> bool:
-    """Whether the engine will join: it does for INTERSECT and EXCEPT, too."""
-    return any(
-        isinstance(node, Join | Apply) or (isinstance(node, SetOperation) and node.kind in ("intersect", "except"))
-        for node in nodes(relation)
-    )
 
 
 # --- small batches ---------------------------------------------------------------------------------------------------

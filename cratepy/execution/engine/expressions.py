@@ -22,7 +22,6 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
-from cratepy.execution.engine.casting import arrow_cast, arrow_name, native_cast
 from cratepy.execution.engine.guarding import guarded_conditions, guarded_operands
 from cratepy.execution.engine.kernels import (
     Notes,
@@ -44,12 +43,13 @@ from cratepy.execution.engine.quantified import (
     repeated,
 )
 from cratepy.functions import failing
+from cratepy.functions.cast_kernels import cast_kernel, cast_name
 from cratepy.functions.casts import convert, tried
+from cratepy.functions.engine_casts import arrow_cast, arrow_name, native_cast
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, row_function, value_of
-from cratepy.functions.patterns import like_pattern
+from cratepy.functions.patterns import like_pattern, like_tests
 from cratepy.functions.registry import declaration_of, table_function_of
 from cratepy.functions.texts import is_plain_split
-from cratepy.functions.texts_of_times import timestamp_texts
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
 from cratepy.model.arrow import arrow_type, is_text
 from cratepy.model.expressions import (
@@ -279,30 +279,14 @@ def _cast(expression: Cast, text: Text) -> str:
 
     def make() -> Callable[..., Any]:
         compute = (lambda value: tried(value, source, target)) if expression.is_try else convert_value
-        slow = row_kernel(compute, (source,), target, text.notes, takes_null=False)
-        return _fast_cast(source, target, slow)
+        slow = row_kernel(cast_name(source, target), compute, (source,), target, text.notes, takes_null=False)
+        slow = once_for_equal_rows(slow) if target.element is None else slow
+        fast = cast_kernel(source, target, is_implicit=expression.is_implicit and not expression.is_try)
+        return slow if fast is None else fallback_kernel(fast, slow, target)
 
     key = ("cast", source, target, expression.is_try, expression.is_implicit)
     name = text.kernel(key, make, arrow_types((source,)), arrow_type(target))
     return f"{name}({argument})"
-
-
-def _fast_cast(source: DataType, target: DataType, slow: Callable[..., Any]) -> Callable[..., Any]:
-    """Arrow's checked cast where it means the same; what it refuses is judged row by row."""
-    if (source.is_timestamp or source.kind == "date") and target == TEXT:
-        return timestamp_texts(slow)
-    if not target.is_integer or not (source.is_integer or source.kind in ("real", "double precision")):
-        return slow
-    wanted = arrow_type(target)
-    is_float = not source.is_integer
-
-    def kernel(array: Any) -> Any:
-        try:
-            return (pa.compute.trunc(array) if is_float else array).cast(wanted)
-        except pa.ArrowInvalid:
-            return slow(array)
-
-    return kernel
 
 
 def _call(expression: Call, text: Text) -> str:
@@ -320,6 +304,8 @@ def _call(expression: Call, text: Text) -> str:
         condition, value, *default = expression.arguments
         otherwise = default[0] if default else Literal(None, expression.type)
         return _case(Case((Branch(condition, value),), otherwise, expression.type), text)
+    if (tests := like_tests(expression)) is not None:
+        return f"({joined([render(test, text) for test in tests], 'OR' if '_any_' in expression.function else 'AND')})"
     if expression.function.startswith(("op_any_", "op_all_")):
         quantified = _quantified(expression, text)
         if quantified is not None:
@@ -511,14 +497,15 @@ def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, argum
             compute = lambda *values: bound(text.context, *values)  # noqa: E731
         if not types:
             return lambda counter: encoded([compute() for _ in range(len(counter))], result)
-        slow = row_kernel(compute, types, result, text.notes, takes_null=declaration.takes_null)
-        kernel = slow if fast is None else fallback_kernel(fast, slow)
-        is_slow = fast is None or declaration.is_costly
-        return (
-            once_for_equal_rows(kernel)
-            if is_slow and declaration.is_deterministic and result.element is None
-            else kernel
+        slow = row_kernel(name, compute, types, result, text.notes, takes_null=declaration.takes_null)
+        shortened = (
+            once_for_equal_rows if declaration.is_deterministic and result.element is None else lambda same: same
         )
+        if fast is None:
+            return shortened(slow)
+        if declaration.is_costly:
+            return shortened(fallback_kernel(fast, slow, result))
+        return fallback_kernel(fast, shortened(slow), result)
 
     is_changing = not declaration.is_deterministic and not declaration.takes_context
     inputs = arrow_types(types) if types else [pa.float64()]
@@ -545,7 +532,7 @@ def set_call(expression: Expression, text: Text) -> str:
 
     def make() -> Callable[..., Any]:
         if types:
-            return row_kernel(values, types, result, text.notes, takes_null=True)
+            return row_kernel(name, values, types, result, text.notes, takes_null=True)
         return lambda counter: encoded([values() for _ in range(len(counter))], result)
 
     inputs = arrow_types(types) if types else [pa.float64()]

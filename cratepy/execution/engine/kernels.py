@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import decimal
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -20,7 +21,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, RowOverflow
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine.partitioning import take
-from cratepy.functions.arrow_kernels import is_repeated, value_codes
+from cratepy.functions.kernel_results import Partly, is_repeated, value_codes
 from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.types import DataType, decimal_digits
@@ -35,11 +36,13 @@ _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 class Notes:
     """What a fragment's kernels and its owner tell each other: the first error, and whether to stop."""
 
-    __slots__ = ("_stop", "error")
+    __slots__ = ("_stop", "error", "rows_in_python")
 
     def __init__(self) -> None:
         self.error: CrateError | None = None
         self._stop = threading.Event()
+        #: By function how many rows were computed one by one.
+        self.rows_in_python: Counter[str] = Counter()
 
     @property
     def is_stopped(self) -> bool:
@@ -131,7 +134,13 @@ def _held(value: Any, data_type: DataType) -> Any:
 
 
 def row_kernel(
-    compute: Callable[..., Any], arguments: Sequence[DataType], result: DataType, notes: Notes, *, takes_null: bool
+    name: str,
+    compute: Callable[..., Any],
+    arguments: Sequence[DataType],
+    result: DataType,
+    notes: Notes,
+    *,
+    takes_null: bool,
 ) -> Callable[..., Any]:
     """A row function as a function over arrays. It looks before each row whether the fragment is still wanted, and after
     it whether the results are still few enough for the memory.
@@ -144,6 +153,7 @@ def row_kernel(
             yield row
 
     def kernel(*arrays: Any) -> Any:
+        notes.rows_in_python[name] += len(arrays[0])
         columns = [from_arrow(array, kind) for array, kind in zip(arrays, arguments, strict=True)]
         if takes_null:
             values = (compute(*row) for row in wanted(zip(*columns, strict=True)))
@@ -189,12 +199,21 @@ def user_kernel(function: UserFunction, notes: Notes) -> Callable[..., Any]:
     )
 
 
-def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any]) -> Callable[..., Any]:
-    """The fast kernel, and the slow one for batches it leaves alone."""
+def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any], result: DataType) -> Callable[..., Any]:
+    """The fast kernel, and the slow one for the batches and rows that it leaves."""
+    wanted = arrow_type(result)
 
     def kernel(*arrays: Any) -> Any:
         found = fast(*arrays)
-        return slow(*arrays) if found is None else found
+        if found is None:
+            return slow(*arrays)
+        values = found.values if isinstance(found, Partly) else found
+        values = values if values.type == wanted else values.cast(wanted)
+        if not isinstance(found, Partly) or not len(left := np.flatnonzero(found.is_left)):
+            return values
+        places = np.arange(len(values))
+        places[left] = np.arange(len(values), len(values) + len(left))
+        return take(pa.concat_arrays([values, slow(*(take(array, left) for array in arrays))]), places)
 
     return kernel
 

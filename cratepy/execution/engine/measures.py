@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, Final
 
-FRAMES: Final[ContextVar[list[Any] | None]] = ContextVar("frames", default=None)
+#: Each frame with the rows that its functions computed in Python.
+FRAMES: Final[ContextVar[list[tuple[Any, Counter[str]]] | None]] = ContextVar("frames", default=None)
 #: Operators that only pass rows between the engine's threads.
 _PLUMBING: Final = frozenset({"CoalescePartitions", "CoalesceBatches", "Repartition", "Cooperative", "Projection"})
 _NAMES: Final = {"DataSource": "Read", "Dataset": "Read block by block"}
 _DETAILS: Final = re.compile(r"join_type=(\w+)|(TopK)|AggregateExec: mode=(Partial|Final)")
 
 
-def operator_lines(plan: Any, depth: int, carried_ns: int = 0) -> Iterator[str]:
+def frame_lines(frame: Any, rows_in_python: Counter[str]) -> Iterator[str]:
+    yield from _operator_lines(frame.execution_plan(), 1)
+    if counts := [f"{name.removeprefix('op_')} ({rows} rows)" for name, rows in sorted(rows_in_python.items())]:
+        yield f"  In Python, row by row: {', '.join(counts)}"
+
+
+def _operator_lines(plan: Any, depth: int, carried_ns: int = 0) -> Iterator[str]:
     """Indented. Times are the operator's own, summed over threads; plumbing and projections count to the operator below."""
     text, metrics = plan.display(), plan.metrics()
     name = re.split(r"Exec|\W", text, maxsplit=1)[0]
@@ -28,4 +36,4 @@ def operator_lines(plan: Any, depth: int, carried_ns: int = 0) -> Iterator[str]:
         yield line
         depth, spent_ns = depth + 1, 0
     for child in plan.children():
-        yield from operator_lines(child, depth, spent_ns)
+        yield from _operator_lines(child, depth, spent_ns)

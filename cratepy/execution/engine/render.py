@@ -24,13 +24,13 @@ import msgspec
 
 from cratepy.errors import BadRequest
 from cratepy.execution.engine.aggregation import aggregate, window
-from cratepy.execution.engine.casting import arrow_cast
 from cratepy.execution.engine.expressions import Text, conditions_text, joined, opaque, render, set_call, sort_keys
 from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.substitution import substituted
 from cratepy.execution.engine.trees import constant_columns, nodes, with_key_columns
 from cratepy.execution.engine.window_memory import input_check
+from cratepy.functions.engine_casts import arrow_cast
 from cratepy.functions.evaluate import NO_COLUMNS, is_volatile, value_of
 from cratepy.model.expressions import Aggregate, Column, Expression, SortKey, Window, operands
 from cratepy.model.relations import (

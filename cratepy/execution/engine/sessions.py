@@ -54,6 +54,10 @@ class SessionKind:
     has_long_probes: bool = False
     #: Of a statement with a pool of its own; else 0.
     memory_bytes: int = 0
+    #: Partitions that the inputs come in.
+    scanners: int = 1
+    #: The engine deals out the batches of an input with fewer partitions than the fragment has.
+    deals_batches: bool = True
 
 
 class Sessions:
@@ -116,6 +120,8 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
         "execution.batch_size": kind.batch_rows,
         "sql_parser.dialect": "PostgreSQL",
         "sql_parser.recursion_limit": _SQL_NESTING_MAX,
+        "optimizer.enable_round_robin_repartition": kind.deals_batches,
+        "optimizer.repartition_file_scans": kind.deals_batches,
         "optimizer.prefer_hash_join": not is_merging,
         "optimizer.join_reordering": not kind.has_chosen_sides,
         "optimizer.repartition_joins": not kind.has_small_builds,

@@ -17,10 +17,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeGuard, assert_never
 
+from cratepy.functions.cast_kernels import cast_kernel, cast_name
+from cratepy.functions.engine_casts import native_cast
+from cratepy.functions.patterns import like_tests
 from cratepy.functions.registry import declaration_of, is_table_function
 from cratepy.functions.texts import is_plain_split
 from cratepy.functions.user_functions import USER_FUNCTION
-from cratepy.model.expressions import Call, Expression
+from cratepy.model.expressions import Call, Cast, Expression
 from cratepy.model.external import ForeignQuery
 from cratepy.model.masking import masked
 from cratepy.model.partitions import partitions_of
@@ -280,17 +283,32 @@ def _output_text(phase: Phase) -> str:
 
 
 def row_by_row_text(plan: QueryPlan) -> str:
-    """A line that names the functions that have neither SQL of the engine nor a kernel over arrays; empty without any."""
+    """A line that names the functions and casts that have neither SQL of the engine nor a kernel over arrays; empty without any."""
     used = (one for phase in plan.phases for operator in operators(phase.relation) for one in expressions_of(operator))
-    calls = (part for one in used for part in nodes(one) if isinstance(part, Call) and columns_of(part))
-    names = sorted({call.function.removeprefix("op_") for call in calls if _is_row_by_row(call)})
+    parts = (part for one in used for part in nodes(one) if isinstance(part, Call | Cast) and columns_of(part))
+    names = sorted({name for part in parts if (name := _in_python(part))})
     return f"In Python, row by row: {', '.join(names)}" if names and direct_leaf(plan) is None else ""
 
 
+def _in_python(part: Call | Cast) -> str:
+    if isinstance(part, Call):
+        return part.function.removeprefix("op_") if _is_row_by_row(part) else ""
+    types = part.argument.type, part.type
+    return "" if native_cast("x", *types) or cast_kernel(*types) else cast_name(*types)
+
+
 def _is_row_by_row(call: Call) -> bool:
+    if call.function in ("op_like", "op_ilike") and columns_of(call.arguments[1]):
+        return True
+    if like_tests(call) is not None or call.function == "if":
+        return False
     if is_table_function(call.function) or call.function.startswith(USER_FUNCTION) or is_plain_split(call):
         return False
-    if call.function.startswith(("op_any_", "op_all_")) and "like" not in call.function:
-        return bool(columns_of(call.arguments[1]))
+    if (
+        call.function.startswith(("op_any_", "op_all_"))
+        and "like" not in call.function
+        and not columns_of(call.arguments[1])
+    ):
+        return False
     known, types = declaration_of(call.function), tuple(argument.type for argument in call.arguments)
     return not any(way(types, call.type) if callable(way) else way for way in (known.sql, known.arrow))

@@ -14,10 +14,10 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError
-from cratepy.execution.engine.casting import native_cast
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.functions.conversions import can_cast
+from cratepy.functions.engine_casts import native_cast
 from cratepy.functions.evaluate import value_of
 from cratepy.functions.registry import SCALARS, resolve
 from cratepy.functions.signatures import CONSTRUCTED, Declaration

@@ -1,0 +1,90 @@
+"""The inputs of a fragment as the tables ``i0``, ``i1`` … of a session."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from cratepy.execution.engine.inputs import ROW_MARKER, EngineInput, FragmentInput, ParquetFiles, Series, unread_bytes
+from cratepy.execution.engine.kernels import Notes
+from cratepy.execution.engine.layout import BATCH_ROWS, LONG_BATCH_ROWS, NARROW_BATCH_ROWS, ONE_PARTITION_ROWS_MAX
+from cratepy.execution.engine.parquet import register_parquet
+from cratepy.execution.engine.sessions import SessionKind, Way
+from cratepy.model.arrow import arrow_schema
+
+if TYPE_CHECKING:
+    from datafusion import SessionContext
+
+
+def register_inputs(
+    session: SessionContext,
+    inputs: Sequence[EngineInput],
+    kind: SessionKind,
+    notes: Notes,
+    *,
+    room: int,
+    series_check: str,
+) -> bool:
+    """Scans are read here while they fit ``room`` bytes, others streamed. True if all are plain tables, which can be taken away again."""
+    are_plain = True
+    for number, one in enumerate(inputs):
+        name = f"i{number}"
+        if isinstance(one, Series):
+            session.sql(f"CREATE VIEW {name} AS {_series_sql(one, series_check)}")
+        elif isinstance(one.files, ParquetFiles):
+            register_parquet(session, name, one.columns, one.files)
+        elif (one.unread and unread_bytes(one) > room) or (
+            (kind.way is Way.MERGING or one.is_streamed or one.files) and one.columns
+        ):
+            from cratepy.execution.engine.streamed import register_streamed
+
+            may_spill = kind.way is not Way.PARALLEL
+            rows = kind.batch_rows if kind.batch_rows < BATCH_ROWS or may_spill else LONG_BATCH_ROWS
+            register_streamed(session, name, one, notes, partitions=kind.scanners, batch_rows=rows, compacts=may_spill)
+        else:
+            room -= unread_bytes(one)
+            read = FragmentInput(one.columns, [*one.partitions, [notes.guarded(part.read) for part in one.unread]])
+            session.register_record_batches(name, _spread(read, kind.scanners, NARROW_BATCH_ROWS.get(kind.way)))
+            continue
+        are_plain = False
+    return are_plain
+
+
+def _spread(given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
+    """The batches as they are if they come in enough partitions, else dealt out; never an empty list."""
+    batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+    if batch_rows is not None:
+        batches = [piece for batch in batches for piece in _slices(batch, batch_rows)]
+    schema = arrow_schema(given.columns)
+    if not given.columns:
+        batches = [pa.record_batch({ROW_MARKER: pa.nulls(b.num_rows, pa.int8())}) for b in batches]
+        schema = pa.schema([pa.field(ROW_MARKER, pa.int8())])
+    if not batches:
+        return [[pa.RecordBatch.from_arrays([pa.nulls(0, f.type) for f in schema], schema=schema)]]
+    if sum(batch.num_rows for batch in batches) <= ONE_PARTITION_ROWS_MAX:
+        return [batches]
+    if len(batches) < partitions:
+        batches = [piece for batch in batches for piece in _pieces(batch, partitions)]
+    return [batches[i::partitions] for i in range(min(partitions, len(batches)))]
+
+
+def _pieces(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
+    return _slices(batch, max(BATCH_ROWS, -(-batch.num_rows // count)))
+
+
+def _slices(batch: pa.RecordBatch, size: int) -> list[pa.RecordBatch]:
+    return [batch.slice(start, size) for start in range(0, batch.num_rows, size)]
+
+
+def _series_sql(series: Series, check: str) -> str:
+    """The engine's own series, which neither yields (hence the check) nor survives adding to the largest number."""
+    column = series.columns[0]
+    kind = "Int32" if column.type.kind == "integer" else "Int64"
+    is_safe = max(abs(series.first), abs(series.last)) + abs(series.step) < 2**63
+    last = series.last if is_safe else series.last - series.step
+    rows = f"SELECT value FROM generate_series({series.first}, {last}, {series.step}) AS s(value)"
+    if not is_safe:
+        rows += f" UNION ALL SELECT CAST('{series.last}' AS BIGINT)"
+    return f"SELECT arrow_cast(value, '{kind}') AS c{column.id} FROM ({rows}) AS s(value) WHERE {check}(value)"

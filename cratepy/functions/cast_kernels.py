@@ -1,0 +1,148 @@
+"""Casts of whole arrays, for the pairs of types that the engine does not cast as we do. Values of unusual forms are left to :mod:`casts`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_results import Partly, flags, nulls_of, numbers, of_form, plain_texts, text
+from cratepy.functions.texts_of_times import timestamp_texts
+from cratepy.functions.values import DATE_DAYS_MAX, DAY_MS, INTEGER_RANGES
+from cratepy.model import compute as pc
+from cratepy.model.arrow import arrow_type
+from cratepy.model.types import DATE, DOUBLE, REAL, TEXT, DataType
+
+_INTEGER: Final = r"-?[0-9]{1,18}"
+_FLOAT: Final = r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]{1,2})?"
+_LOCAL_TIME: Final = r"[0-9]{4}-[0-9]{2}-[0-9]{2}(?:[T ][0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,6})?"
+_ZONE: Final = r"(?:Z|[+-](?:0[0-9]|1[0-7])(?::[0-5][0-9])?)"
+#: Doubles have all whole numbers below it, and a product's error is far below a thousandth.
+_SCALED_MAX: Final = 1e12
+
+
+def cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False) -> Callable[[Any], Any] | None:
+    """None if there is none."""
+    if source.kind == target.kind == "text" and target.length is not None:
+        return partial(_short_texts if is_implicit else _cut_texts, length=target.length)
+    if source.kind == "text":
+        return _of_texts(target)
+    if source.is_timestamp or source == DATE:
+        return timestamp_texts if target == TEXT else _dates if target == DATE else None
+    if target.is_integer and (source.is_integer or source in (REAL, DOUBLE)):
+        return partial(_integers, target=target)
+    if source != DOUBLE:
+        return None
+    if (
+        target.kind == "numeric"
+        and target.precision is not None
+        and target.scale is not None
+        and target.precision <= 38
+    ):
+        return partial(_decimals, target=target) if 0 <= target.scale <= 12 else None
+    return _texts_of_doubles if target == TEXT else _reals if target == REAL else None
+
+
+def cast_name(source: DataType, target: DataType) -> str:
+    """For EXPLAIN."""
+    return f"{source.name}::{target.name}"
+
+
+def _of_texts(target: DataType) -> Callable[[Any], Any] | None:
+    if target.is_integer:
+        return _then(_parsed(_INTEGER, pa.int64()), partial(_integers, target=target))
+    if target in (DOUBLE, REAL):
+        return _parsed(_FLOAT, pa.float64()) if target == DOUBLE else _then(_parsed(_FLOAT, pa.float64()), _reals)
+    if target.is_timestamp or target == DATE:
+        times = partial(_timestamps, keeps_zone=target.kind == "timestamp with time zone")
+        return _then(times, _dates) if target == DATE else times
+    return None
+
+
+def _then(first: Callable[[Any], Partly | None], second: Callable[[Any], Partly]) -> Callable[[Any], Partly | None]:
+    def kernel(array: pa.Array) -> Partly | None:
+        if (between := first(array)) is None:
+            return None
+        found = second(between.values)
+        return Partly(found.values, found.is_left | between.is_left)
+
+    return kernel
+
+
+def _parsed(form: str, kind: pa.DataType) -> Callable[[Any], Partly]:
+    def kernel(texts: pa.Array) -> Partly:
+        usual, is_left = of_form(texts, form)
+        return Partly(usual.cast(kind), is_left)
+
+    return kernel
+
+
+def _short_texts(texts: pa.Array, length: int) -> Partly:
+    return Partly(texts, flags(pc.greater(pc.utf8_length(plain_texts(texts)), length)))
+
+
+def _cut_texts(texts: pa.Array, length: int) -> pa.Array:
+    return pc.utf8_slice_codeunits(plain_texts(texts), 0, length)
+
+
+def _integers(array: pa.Array, target: DataType) -> Partly:
+    values, (low, high) = numbers(array), INTEGER_RANGES[target.kind]
+    if values.dtype.kind == "f":
+        values = np.trunc(values.astype(np.float64))
+        # The largest bigint is no double; the next one above it is.
+        fits = (values >= low) & (values < float(high + 1))
+    else:
+        fits = (values >= low) & (values <= high)
+    return Partly(pa.array(np.where(fits, values, 0).astype(np.int64), mask=nulls_of(array)), ~fits)
+
+
+def _reals(doubles: pa.Array) -> Partly:
+    found = doubles.cast(pa.float32(), safe=False)
+    return Partly(found, flags(pc.is_inf(found)))
+
+
+def _dates(timestamps: pa.Array) -> Partly:
+    days: np.ndarray = numbers(timestamps) // DAY_MS
+    return Partly(pa.array(days.astype(np.int32), mask=nulls_of(timestamps)), np.abs(days) > DATE_DAYS_MAX)
+
+
+def _timestamps(texts: pa.Array, *, keeps_zone: bool) -> Partly | None:
+    """Arrow reads either texts with a zone or texts without one."""
+    usual, is_left = of_form(texts, f"{_LOCAL_TIME}{_ZONE}?)?")
+    has_zone = pc.match_substring_regex(usual, rf":.*{_ZONE}\z")
+    try:
+        if not flags(has_zone).any():
+            found = usual.cast(pa.timestamp("us"))
+        elif not keeps_zone:
+            found = pc.if_else(has_zone, pc.replace_substring_regex(usual, rf"{_ZONE}\z", ""), usual).cast(
+                pa.timestamp("us")
+            )
+        else:
+            zoned = pc.if_else(has_zone, usual, None).cast(pa.timestamp("us", "UTC")).view(pa.timestamp("us"))
+            found = pc.coalesce(zoned, pc.if_else(has_zone, None, usual).cast(pa.timestamp("us")))
+    except pa.ArrowInvalid:
+        return None  # A day or an hour that there is not.
+    return Partly(pa.array(numbers(found) // 1_000, pa.timestamp("ms"), mask=nulls_of(found)), is_left)
+
+
+def _texts_of_doubles(doubles: pa.Array) -> Partly:
+    """Of those that are written without an exponent. Arrow has the same shortest digits, and no ``.0``."""
+    sizes, digits = np.abs(numbers(doubles)), doubles.cast(pa.large_string())
+    ends = pc.if_else(pc.match_substring(digits, "."), text(""), text(".0"))
+    is_plain = ((sizes >= 1e-3) & (sizes < 1e7)) | (sizes == 0)
+    return Partly(pc.binary_join_element_wise(digits, ends, text("")), ~is_plain)
+
+
+def _decimals(doubles: pa.Array, target: DataType) -> Partly:
+    """What is nearly halfway between two results is left: its shortest digits decide."""
+    assert target.precision is not None
+    assert target.scale is not None
+    with np.errstate(over="ignore", invalid="ignore"):
+        scaled = numbers(doubles) * 10.0**target.scale
+        whole = np.rint(scaled)
+        is_sure = (np.abs(whole) < min(_SCALED_MAX, 10.0**target.precision)) & (np.abs(scaled - whole) < 0.499)
+    units = pa.array(np.where(is_sure, whole, 0).astype(np.int64), mask=nulls_of(doubles))
+    return Partly(units.cast(pa.decimal128(38, 0)).view(arrow_type(target)), ~is_sure)

@@ -1,0 +1,122 @@
+"""Functions of SQL arrays over whole batches: the elements of all rows are one Arrow array, and numpy says which belong to which row."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.functions.kernel_results import Partly, flags, is_repeated, nulls_of, numbers, plain_texts
+from cratepy.functions.signatures import ArrowMaker
+from cratepy.model import compute as pc
+from cratepy.model.types import IDENTICAL_KINDS, DataType
+
+#: Arrow's names of the comparisons.
+COMPARISONS: Final = {
+    "=": "equal",
+    "<>": "not_equal",
+    "<": "less",
+    "<=": "less_equal",
+    ">": "greater",
+    ">=": "greater_equal",
+}
+
+
+class _Elements:
+    def __init__(self, lists: pa.Array) -> None:
+        self.values = plain_texts(lists.flatten())
+        self.lengths: np.ndarray = numbers(pc.list_value_length(lists)).astype(np.int64)
+        self.ends = self.lengths.cumsum()
+        self.starts = self.ends - self.lengths
+
+    def counts(self, marks: np.ndarray) -> np.ndarray:
+        """How many elements of each row are marked."""
+        before = np.concatenate([[0], marks.cumsum()])
+        found: np.ndarray = before[self.ends] - before[self.starts]
+        return found
+
+    def beside(self, operands: pa.Array) -> pa.Array | pa.Scalar | None:
+        """For each element the operand of its row; None if that would be too much text."""
+        plain = plain_texts(operands[:1] if is_repeated(operands) else operands)
+        if len(plain) == 1 and len(operands):
+            return plain[0]
+        if plain.type == pa.large_string():
+            if numbers(pc.binary_length(plain)) @ self.lengths > limits.KERNEL_BATCH_BYTES_MAX:
+                return None
+        return plain.take(np.repeat(np.arange(len(plain)), self.lengths))
+
+
+def _of_plain_elements(kernel: Callable[..., Any], *, is_ordered: bool = False) -> ArrowMaker:
+    """For one-dimensional arrays whose elements Arrow compares as SQL does; the engine has addresses as texts."""
+    kinds = IDENTICAL_KINDS - {"ip"} if is_ordered else IDENTICAL_KINDS
+
+    def choose(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
+        elements = {argument.element or argument for argument in arguments}
+        return kernel if len(elements) == 1 and elements.pop().kind in kinds else None
+
+    return choose
+
+
+def quantified(symbol: str, *, is_all: bool) -> ArrowMaker:
+    """``operand OP ANY (array)`` and ``ALL``, in three-valued logic."""
+
+    def kernel(operands: pa.Array, lists: pa.Array) -> pa.Array | None:
+        elements = _Elements(lists)
+        if (beside := elements.beside(operands)) is None:
+            return None
+        answers = getattr(pc, COMPARISONS[symbol])(beside, elements.values)
+        is_decided = elements.counts(flags(pc.invert(answers) if is_all else answers)) > 0
+        is_unknown = ~is_decided & (elements.counts(flags(answers.is_null())) > 0)
+        return pa.array(is_decided != is_all, mask=is_unknown | flags(lists.is_null()))
+
+    return _of_plain_elements(kernel, is_ordered=symbol not in ("=", "<>"))
+
+
+def _overlaps(left: pa.Array, right: pa.Array) -> pa.Array | None:
+    known, lists = (right, left) if is_repeated(right) else (left, right)
+    if not is_repeated(known):
+        return None
+    elements = _Elements(lists)
+    shared = pc.is_in(elements.values, plain_texts(known[:1].flatten()), skip_nulls=True)
+    return pa.array(elements.counts(flags(shared)) > 0, mask=nulls_of(lists))
+
+
+overlaps: Final = _of_plain_elements(_overlaps)
+
+
+def extremes(*, is_largest: bool) -> ArrowMaker:
+    """``array_min`` and ``array_max`` of numbers and times. Rows with a NULL, a NaN or a zero that may have a sign are left."""
+
+    def kernel(lists: pa.Array) -> Partly:
+        elements = _Elements(lists)
+        values, has_some = numbers(elements.values), elements.lengths > 0
+        found = np.zeros(len(lists), values.dtype)
+        found[has_some] = (np.maximum if is_largest else np.minimum).reduceat(values, elements.starts[has_some])
+        is_left = elements.counts(flags(elements.values.is_null())) > 0
+        if values.dtype.kind == "f":
+            is_left |= has_some & (np.isnan(found) | (found == 0))
+        return Partly(pa.array(found, mask=~has_some), is_left)
+
+    return lambda _arguments, result: (
+        kernel if result.is_integer or result.is_timestamp or result.kind in ("real", "double precision") else None
+    )
+
+
+def elements_at(lists: pa.Array, indexes: pa.Array) -> pa.Array:
+    """``array[index]``."""
+    elements, wanted = _Elements(lists), numbers(indexes)
+    is_outside = (wanted < 1) | (wanted > elements.lengths)
+    return elements.values.take(pa.array(elements.starts + wanted - 1, mask=is_outside))
+
+
+def lengths(lists: pa.Array) -> pa.Array:
+    return pc.list_value_length(lists)
+
+
+def first_lengths(lists: pa.Array, dimensions: pa.Array) -> Partly:
+    """``array_length(array, 1)``: an empty one has none."""
+    found = lengths(lists)
+    return Partly(pc.if_else(pc.greater(found, 0), found, None), numbers(dimensions) != 1)

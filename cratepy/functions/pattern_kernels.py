@@ -1,0 +1,150 @@
+"""Regular expressions over whole arrays by Arrow's RE2, where the pattern is the same in all rows and means there what it means to us.
+
+Ours are those of the ``regex`` package. RE2 has no look-around and no references; its ``\\d``, ``\\w``, ``\\s`` and ``\\b`` know ASCII only, and its
+``$`` does not match before a last line break. Rows for which that could matter are left to the row function. Source: RE2's "Syntax".
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import regex
+
+from cratepy import limits
+from cratepy.functions.kernel_results import Partly, flags, only_value, plain_texts, text
+from cratepy.functions.text_kernels import stays_small
+from cratepy.model import compute as pc
+from cratepy.records import dataclass
+
+_PATTERNS_CACHED: Final = 256
+_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_KNOWN_ESCAPES: Final = re.compile(r"[dDwWsSbBAntrfx]|[ -/:-@\[-`{-~]")
+_CLASS: Final = re.compile(r"\[\^?\]?[^\]]*\]")
+#: In a class: classes by name, operations on sets, a range that begins or ends with an escape.
+_ODD_CLASS: Final = re.compile(r".\[|&&|--|~~|\|\||\0-.|[^\[^]-\0")
+#: Outside of classes: other groups than plain ones, possessive quantifiers, braces that are no count.
+_NOT_RE2: Final = re.compile(r"\(\?(?!:|i:)|[*+?}]\+|\{(?!\d+(,\d*)?\})")
+_INNERMOST_GROUP: Final = re.compile(r"\([^()]*\)")
+_REPEATED_GROUP: Final = re.compile(r"\)[*+{]")
+_MAY_SKIP: Final = re.compile(r"[*^$]|(?<!\()\?|\{0|[(:|][|)]")
+_JAVA_GROUP: Final = re.compile(r"\$(\d)(?!\d)")
+#: The Turkish letters I, of which RE2 knows no other case.
+_ODD_CASES: Final = "\u0130\u0131"
+_BEYOND_ASCII: Final = r"\x0b\x1c-\x1f\x{80}-\x{10ffff}"
+
+
+@dataclass(frozen=True, slots=True)
+class _Pattern:
+    """For RE2."""
+
+    source: str
+    groups: int
+    #: The inside of a class of the characters that RE2 may judge in another way.
+    odd_characters: str
+    may_be_empty: bool
+    #: Whether a match may depend on the text around it, other than by an anchor at an end of the whole pattern.
+    looks_around: bool
+    is_anchored: bool
+    #: Whether it may repeat a group that matches nothing: RE2 then finds a match, too, but another one.
+    may_idle: bool
+
+    def odd_rows(self, texts: pa.Array) -> np.ndarray:
+        if not self.odd_characters:
+            return np.zeros(len(texts), bool)
+        return flags(pc.match_substring_regex(texts, f"[{self.odd_characters}]"))
+
+
+@functools.lru_cache(maxsize=_PATTERNS_CACHED)
+def _for_re2(pattern: str | None, *, ignores_case: bool = False) -> _Pattern | None:
+    if pattern is None or len(pattern) > limits.REGEX_PATTERN_CHARS_MAX:
+        return None
+    if pattern.startswith("(?i)"):
+        pattern, ignores_case = pattern.removeprefix("(?i)"), True
+    escapes, unescaped = set(_ESCAPE.findall(pattern)), _ESCAPE.sub("\0", pattern)
+    bare = _CLASS.sub("_", unescaped)
+    if not all(map(_KNOWN_ESCAPES.fullmatch, escapes)) or _NOT_RE2.search(bare) or set(pattern) & set(_ODD_CASES):
+        return None
+    if any(_ODD_CLASS.search(one[:-1]) for one in _CLASS.findall(unescaped)):
+        return None
+    source = f"(?i:{pattern})" if ignores_case else f"(?:{pattern})"
+    try:
+        # RE2 first: it refuses at once what would repeat a million times.
+        pc.match_substring_regex(pa.array([""]), source)
+        ours = regex.compile(pattern, cache_pattern=False)
+        unbounded = _ESCAPE.sub(lambda escape: "(?:)" if escape[1] in "bB" else escape[0], pattern)
+        may_be_empty = regex.compile(unbounded, cache_pattern=False).search("") is not None
+    except (pa.ArrowInvalid, regex.error, RecursionError):
+        return None
+    odd = r"\n" if "$" in bare else ""
+    odd += _BEYOND_ASCII if escapes & set("dDwWsSbB") else _ODD_CASES if "(?i:" in source else ""
+    outside = bare
+    while _INNERMOST_GROUP.search(outside):
+        outside = _INNERMOST_GROUP.sub("_", outside)
+    inner = bare if "|" in outside else bare.removeprefix("^").removesuffix("$")
+    looks_around = bool(escapes & set("bBA") or set(inner) & set("^$")) or bare.startswith(("^*", "^?", "^{"))
+    may_idle = bool(_REPEATED_GROUP.search(bare) and (looks_around or _MAY_SKIP.search(bare)))
+    return _Pattern(source, ours.groups, odd, may_be_empty, looks_around, bare.startswith("^"), may_idle)
+
+
+def matching(*, ignores_case: bool) -> Callable[[Any, Any], Partly | None]:
+    """``~`` and ``~*``: the whole text must match. Only in the first a dot is a line break, too."""
+
+    def kernel(texts: pa.Array, patterns: pa.Array) -> Partly | None:
+        pattern, given = _for_re2(only_value(patterns), ignores_case=ignores_case), plain_texts(texts)
+        if pattern is None:
+            return None
+        whole = rf"\A(?{'' if ignores_case else 's'}:{pattern.source})\z"
+        return Partly(pc.match_substring_regex(given, whole), pattern.odd_rows(given))
+
+    return kernel
+
+
+def matched_one(given: str, pattern: str, *, ignores_case: bool) -> bool | None:
+    """The same for one text; None if RE2 cannot tell."""
+    found = matching(ignores_case=ignores_case)(pa.array([given], pa.string()), pa.array([pattern], pa.string()))
+    return None if found is None or found.is_left[0] else bool(found.values[0].as_py())
+
+
+def replaced_matches(
+    texts: pa.Array, patterns: pa.Array, replacements: pa.Array, options: pa.Array | None = None
+) -> Partly | None:
+    """``regexp_replace``. Arrow replaces a first match without the text around it, and RE2 takes no empty match right behind another."""
+    new, letters = only_value(replacements), "" if options is None else only_value(options)
+    if new is None or letters is None or set(letters) - set("gi") or "\\" in new:
+        return None
+    pattern, given = _for_re2(only_value(patterns), ignores_case="i" in letters), plain_texts(texts)
+    if pattern is None or pattern.may_idle or (pattern.looks_around and "g" not in letters):
+        return None
+    if "g" in letters and pattern.may_be_empty:
+        return None
+    rewritten = _JAVA_GROUP.sub(r"\\\1", new)
+    if "$" in rewritten or not stays_small(given, 1, new, new.count("$")):
+        return None
+    if any(int(number) > pattern.groups for number in _JAVA_GROUP.findall(new)):
+        return None
+    found = pc.replace_substring_regex(given, pattern.source, rewritten, max_replacements=None if "g" in letters else 1)
+    return Partly(found, pattern.odd_rows(given))
+
+
+def counted_matches(texts: pa.Array, patterns: pa.Array) -> Partly | None:
+    """``regexp_count``. Arrow looks for each match in the rest of the text, as if that were all."""
+    pattern, given = _for_re2(only_value(patterns)), plain_texts(texts)
+    if pattern is None or pattern.may_idle or pattern.may_be_empty or pattern.looks_around or pattern.is_anchored:
+        return None
+    return Partly(pc.count_substring_regex(given, pattern.source), pattern.odd_rows(given))
+
+
+def first_groups(texts: pa.Array, patterns: pa.Array) -> Partly | None:
+    """``substring(text FROM pattern)``. An empty group is left: it is NULL if it took no part in the match."""
+    pattern, given = _for_re2(only_value(patterns)), plain_texts(texts)
+    if pattern is None or pattern.may_idle:
+        return None
+    wanted = pattern.source if pattern.groups else f"({pattern.source})"
+    matched = pc.if_else(pc.match_substring_regex(given, wanted), given, None)
+    found = pc.replace_substring_regex(matched, rf"\A(?s:.*?){wanted}(?s:.*)", r"\1")
+    return Partly(found, pattern.odd_rows(given) | flags(pc.equal(found, text(""))))
