@@ -154,6 +154,8 @@ OPTIMIZE_TIMEOUT_S: Final = 6 * 3600.0
 STREAM_CREDITS: Final = 4
 #: Rows of a batch on a data stream.
 STREAM_BATCH_ROWS: Final = 8_192
+#: The same where the rows are partitioned or broadcast.
+EXCHANGED_BATCH_ROWS: Final = 32_768
 
 # --- jobs ------------------------------------------------------------------------------------------------------------
 #: Jobs of a node; more are refused with TooManyRequests.

@@ -35,15 +35,15 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
     return sum(_array_bytes(column) for column in batch.columns)
 
 
-def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-    """The batch in pieces that a stream may carry: bounded in rows and in bytes (but at least one row each)."""
+def slices(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) -> Iterator[pa.RecordBatch]:
+    """The batch in pieces that a stream may carry: bounded in rows and in bytes (but at least one row each); 0: a stream's bounds."""
     rows = batch.num_rows
     if rows == 0:
         return
-    step = limits.STREAM_BATCH_ROWS
+    step, bytes_max = rows_max or limits.STREAM_BATCH_ROWS, bytes_max or limits.STREAM_BATCH_BYTES
     size = batch_bytes(batch)
-    if size > limits.STREAM_BATCH_BYTES:
-        step = max(1, min(step, rows * limits.STREAM_BATCH_BYTES // size))
+    if size > bytes_max:
+        step = max(1, min(step, rows * bytes_max // size))
     if rows <= step:
         yield batch
         return

@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.intervals import DAY_MS
-from cratepy.functions.kernel_results import Partly, is_repeated, nulls_of, numbers
+from cratepy.functions.kernel_results import Partly, is_repeated, nulls_of, numbers, plain_texts, value_codes
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow
@@ -25,6 +25,8 @@ _DIFFERENCE_MS_MAX: Final = 2**56
 _NS_PER_MS: Final = 1_000_000
 #: Arrow's MONTH_DAY_NANO.
 _INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
+#: Values that lie so close together are not hashed: times come nearly in their order.
+_SPAN_MAX: Final = 32
 _PATTERN_PARTS_MAX: Final = 64
 _PATTERN_CHARS_MAX: Final = 512
 
@@ -52,7 +54,9 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
             if found is None:
                 return None
             found = pa.array(found) if isinstance(found, np.ndarray) else found
-            return (pc.if_else(times.is_valid(), found, None) if times.null_count else found).cast(arrow_type(result))
+            return (pc.if_else(times.is_valid(), plain_texts(found), None) if times.null_count else found).cast(
+                arrow_type(result)
+            )
 
         return None if types[place].kind == "interval" else kernel
 
@@ -64,6 +68,10 @@ def _only(array: Any, kind: DataType) -> Any:
 
 
 def _distinct(values: np.ndarray) -> tuple[list[int], np.ndarray]:
+    """Values among which are all that occur, and for each row the place of its own."""
+    least, most = int(values.min()), int(values.max())
+    if most - least < _SPAN_MAX:
+        return list(range(least, most + 1)), values - least
     encoded = pa.array(values).dictionary_encode()
     return encoded.dictionary.to_pylist(), encoded.indices.to_numpy()
 
@@ -82,6 +90,13 @@ def shifted(values: np.ndarray, shift: Callable[[int], int]) -> np.ndarray:
     return found
 
 
+def _taken_texts(texts: Any, places: np.ndarray) -> Any:
+    """As views that share the characters."""
+    views = texts.cast(pa.string_view())
+    chosen = value_codes(views).take(places)
+    return pa.Array.from_buffers(pa.string_view(), len(places), [None, chosen.buffers()[1], *views.buffers()[2:]])
+
+
 def formatted(
     values: np.ndarray,
     pattern: str,
@@ -92,6 +107,9 @@ def formatted(
     """``part`` finds what ``write`` replaces in a pattern."""
     if len(pattern) > _PATTERN_CHARS_MAX or not 0 < len(parts := list(part.finditer(pattern))) <= _PATTERN_PARTS_MAX:
         return None
+    finest = min(digits(found)[0] for found in parts)
+    moments, of_rows = _distinct(values // finest) if finest > 1 else (None, None)
+    values = values if moments is None else np.array(moments) * finest
     texts, end = [], 0
     for found in parts:
         unit, above = digits(found)
@@ -100,7 +118,8 @@ def formatted(
             pa.array([pattern[end : found.start()] + write(found[0], one * unit) for one in shown]).take(places)
         )
         end = found.end()
-    return pc.binary_join_element_wise(*texts, pattern[end:], "")
+    joined = pc.binary_join_element_wise(*texts, pattern[end:], "")
+    return joined if of_rows is None else _taken_texts(joined, of_rows)
 
 
 def differences(left: Any, right: Any) -> Partly:

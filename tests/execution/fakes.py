@@ -28,6 +28,7 @@ from cratepy.execution.distributed.phases import NodeParts
 from cratepy.execution.distributed.queries import QueryRunner
 from cratepy.execution.distributed.runs import RunTable
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.results import Result
@@ -192,12 +193,12 @@ class FakeEngine:
         inputs: Sequence[FragmentInput],
         context: StatementContext,
         *,
-        partition_by: tuple[int, ...] = (),
-        partition_count: int = 1,
+        partitioning: Partitioning | None = None,
         tells_of_groups: bool = False,
     ) -> FakeFragment:
         self.opened.append(relation)
-        return FakeFragment(self._items(relation, inputs, partition_by, partition_count), self.gate)
+        partitioning = partitioning or Partitioning((), 1)
+        return FakeFragment(self._items(relation, inputs, partitioning.keys, partitioning.count), self.gate)
 
     async def run_small(
         self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext

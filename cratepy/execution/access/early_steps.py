@@ -19,6 +19,7 @@ from cratepy.execution.engine.inputs import FragmentInput, Unread, unread_bytes
 from cratepy.execution.engine.trees import nodes
 from cratepy.execution.running import run
 from cratepy.functions.evaluate import has_effect, is_volatile, subexpressions
+from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.plan import StatementContext
@@ -58,6 +59,10 @@ class EarlySteps:
     def parts(self, number: int) -> list[BlockRows]:
         """The blocks of an input, if it is a scan that is not read yet."""
         return [part for part in self.inputs[number].unread if isinstance(part, BlockRows)]
+
+    def takes(self, path: AccessPath, leaf: ExchangeInput) -> bool:
+        """Whether the path is open, and the leaf has blocks for it."""
+        return bool(self.parts(leaf.phase)) and is_open(path, self.context.settings)
 
     def keep(self, number: int, parts: Sequence[Unread]) -> None:
         self.inputs[number] = FragmentInput(self.inputs[number].columns, [], [p for p in parts if p.row_count])

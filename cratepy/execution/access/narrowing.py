@@ -4,53 +4,44 @@
 * ``min`` and ``max`` of a table need the blocks with the best bounds only (:mod:`block_ranks`).
 * Groups that the statement has twice are computed once.
 * The smaller side of a join runs first and is kept; its keys filter the scans of the other (:mod:`join_filters`).
-* ORDER BY with LIMIT, and a filter of wide rows, run over their own columns and the rows' numbers (late materialization).
+* ORDER BY with LIMIT, and a filter of wide rows, run over their own columns and the rows' numbers (:mod:`late_reading`).
 
 Each step is a small fragment of the same engine (:mod:`early_steps`).
 """
 
 from __future__ import annotations
 
-import bisect
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
 import msgspec
-import numpy as np
 import pyarrow as pa
 import xxhash
 
 from cratepy import limits
-from cratepy.execution.access.block_ranks import best_rank, has_bounds, holders_of_extremes, orders_of_extremes, rank
+from cratepy.execution.access.block_ranks import has_bounds, holders_of_extremes, orders_of_extremes
 from cratepy.execution.access.block_rows import (
-    PLACE_BITS,
-    ROW_NUMBER,
     BlockRows,
-    row_count,
 )
 from cratepy.execution.access.code_filters import filtered_by_codes, keep_passing
 from cratepy.execution.access.code_groups import grouped_by_codes
-from cratepy.execution.access.early_steps import EarlySteps, tried
+from cratepy.execution.access.early_steps import EarlySteps
 from cratepy.execution.access.join_filters import filtered_columns, partner_test
+from cratepy.execution.access.late_reading import Rivals, keep_filtered, keep_top
 from cratepy.execution.access.pruning import column_ranges
 from cratepy.execution.access.sources import leaves
 from cratepy.execution.cpu import Workers
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.trees import (
-    expressions_of,
     has_repeated_part,
     largest_id,
-    limit_end,
     named_columns,
     nodes,
-    passing,
 )
-from cratepy.functions.failing import may_fail
 from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.arrow import arrow_schema, from_arrow
-from cratepy.model.expressions import Column, Literal, SortKey
+from cratepy.model.arrow import arrow_schema
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
     Aggregation,
@@ -58,11 +49,9 @@ from cratepy.model.relations import (
     Filter,
     Join,
     Limit,
-    OutputColumn,
     Project,
     Relation,
     Scan,
-    ScanColumn,
     SetOperation,
     Sort,
     SystemScan,
@@ -70,28 +59,34 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.types import BIGINT, TEXT
+from cratepy.model.types import TEXT
 
-#: A step of its own for a filter pays if it spares so many columns.
-_WIDE_COLUMNS: Final = 8
+#: The engine takes longer to plan so many expressions than Python to compute them for one row.
+_MANY_EXPRESSIONS: Final = 8
 #: What an entry of the cache costs beside its rows.
 _NOTE_BYTES: Final = 1_024
 
 
 async def narrowed(
-    relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext, *, engine: Engine, workers: Workers
+    relation: Relation,
+    inputs: Sequence[FragmentInput],
+    context: StatementContext,
+    *,
+    engine: Engine,
+    workers: Workers,
+    rivals: Rivals | None = None,
 ) -> tuple[Relation, Sequence[FragmentInput]]:
     """A fragment with the same answer."""
     if not any(given.unread for given in inputs) or has_repeated_part(relation):
         return relation, inputs
     steps = EarlySteps(context, engine, workers, first_id=largest_id(relation) + 1)
-    relation = await _Narrowing(steps).whole(relation, inputs)
+    relation = await _Narrowing(steps, rivals).whole(relation, inputs)
     return relation, await steps.inputs_of(relation)
 
 
 class _Narrowing:
-    def __init__(self, steps: EarlySteps) -> None:
-        self._steps, self._context = steps, steps.context
+    def __init__(self, steps: EarlySteps, rivals: Rivals | None) -> None:
+        self._steps, self._context, self._rivals = steps, steps.context, rivals
         #: Numbers of the inputs of which rows were picked.
         self._filtered: set[int] = set()
 
@@ -100,8 +95,7 @@ class _Narrowing:
         relation = await self.numbered(relation, iter(inputs))
         relation = await self.narrowed(self.without_unused(relation, _used_columns(relation)))
         match relation:
-            case Project(Aggregation(keys=()) as total, items) if len(items) >= _WIDE_COLUMNS:
-                # The engine would take longer to plan many expressions than Python to compute them for one row.
+            case Project(Aggregation(keys=()) as total, items) if len(items) >= _MANY_EXPRESSIONS:
                 if is_open(AccessPath.FEW_ROWS, self._context.settings) and (row := await self._steps.rows(total)):
                     return Project(self._steps.leaf(FragmentInput(output_columns(total), [row])), items)
         return relation
@@ -120,7 +114,7 @@ class _Narrowing:
         if isinstance(relation, ExchangeInput) or relation.filter is None:
             return leaf
         step = Filter(leaf, relation.filter)
-        if is_cut or not self._takes(AccessPath.CODE_FILTERS, leaf):
+        if is_cut or not self._steps.takes(AccessPath.CODE_FILTERS, leaf):
             return step
         assert isinstance(relation, Scan), "it has blocks"
         self._filtered.add(leaf.phase)
@@ -165,25 +159,22 @@ class _Narrowing:
             case Join():
                 return await self._join(relation)
             case Limit(Sort(ExchangeInput() as leaf) | Sort(Filter(ExchangeInput() as leaf))):
-                await self._keep_top(relation, leaf)
+                await keep_top(relation, leaf, self._steps, self._rivals)
             case Limit(Filter(ExchangeInput())):
                 return relation  # It ends by itself, when it has enough.
             case Filter(ExchangeInput() as leaf):
-                await self._keep_passing(relation, leaf)
+                await keep_filtered(relation, leaf, self._steps)
             case Aggregation(ExchangeInput() as leaf) if orders := orders_of_extremes(relation):
-                if self._takes(AccessPath.BLOCK_STATISTICS, leaf):
+                if self._steps.takes(AccessPath.BLOCK_STATISTICS, leaf):
                     parts = self._steps.parts(leaf.phase)
                     self._steps.keep(leaf.phase, await self._steps.workers.compute(holders_of_extremes, parts, orders))
             case _:
                 relation = with_children(relation, [await self.narrowed(child) for child in children(relation)])
         match relation:
             case Aggregation(child=ExchangeInput() as leaf) | Aggregation(child=Filter(ExchangeInput() as leaf)):
-                if self._takes(AccessPath.CODE_GROUPS, leaf):
+                if self._steps.takes(AccessPath.CODE_GROUPS, leaf):
                     return await grouped_by_codes(relation, leaf, self._steps)
         return relation
-
-    def _takes(self, path: AccessPath, leaf: ExchangeInput) -> bool:
-        return bool(self._steps.parts(leaf.phase)) and is_open(path, self._context.settings)
 
     # --- joins ---
 
@@ -236,76 +227,6 @@ class _Narrowing:
             )
             if test is not None:
                 await keep_passing(number, [test], self._steps)
-
-    # --- late reading ---
-
-    async def _keep_passing(self, step: Filter, leaf: ExchangeInput) -> None:
-        is_wide = self._steps.is_forced or len(leaf.columns) - len(named_columns(step)) >= _WIDE_COLUMNS
-        if is_wide and self._may_run_twice(step, leaf) and not may_fail(step.predicate):
-            parts = self._steps.parts(leaf.phase)
-            if self._steps.pays(await self._chosen(step, tried(parts)), tried(parts)):
-                self._steps.keep(leaf.phase, await self._chosen(step, parts))
-
-    async def _keep_top(self, limit: Limit, leaf: ExchangeInput) -> None:
-        assert isinstance(limit.child, Sort)
-        count = limit_end(limit, self._context) or 0
-        if not 0 < count <= limits.TOP_ROWS_MAX or not self._may_run_twice(limit, leaf):
-            return
-        step = Limit(limit.child, Literal(count, BIGINT))
-        parts = await self._contenders(step, limit.child.keys[0], count, self._steps.parts(leaf.phase))
-        self._steps.keep(
-            leaf.phase, await self._chosen(step, parts) if len(leaf.columns) > len(named_columns(step)) else parts
-        )
-
-    async def _contenders(self, step: Limit, key: SortKey, count: int, parts: list[BlockRows]) -> list[BlockRows]:
-        """Blocks are ranked in the order of their best values, until the next cannot beat the last of the winners so far."""
-        column = key.expression
-        if not has_bounds(key):
-            return parts
-        assert isinstance(column, Column)
-        source = parts[0].source_of(column.id)
-        best = partial(best_rank, key=key)
-        rest = await self._steps.workers.compute(lambda: sorted(parts, key=best))
-        winners, at_once = list[BlockRows](), 4
-        while len(rest) > at_once and (at_once < len(parts) // 4 or self._steps.is_forced):
-            winners, rest = list(await self._chosen(step, winners + rest[:at_once])), rest[at_once:]
-            if row_count(winners) == count:
-                values = await self._steps.each(lambda part: from_arrow(part.column(source), column.type), winners)
-                last = max(rank(value, key) for of_block in values for value in of_block)
-                rest = rest[: bisect.bisect_right(rest, last, key=best)]
-            at_once *= 4
-        return winners + rest
-
-    def _may_run_twice(self, step: Relation, leaf: ExchangeInput) -> bool:
-        expressions = (one for node in nodes(step) for one in expressions_of(node))
-        return self._takes(AccessPath.LATE_READING, leaf) and all(map(self._steps.is_repeatable, expressions))
-
-    async def _chosen(self, step: Relation, parts: Sequence[BlockRows]) -> Sequence[BlockRows]:
-        """The rows of the parts that the operators give; all, if those are too many."""
-        named = named_columns(step)
-        columns = (
-            *(c for c in parts[0].columns if c.id in named),
-            ScanColumn(self._steps.new_id(), "", BIGINT, ROW_NUMBER),
-        )
-        output = tuple(OutputColumn(c.id, c.name, c.type) for c in columns)
-        schema = arrow_schema(output)
-        narrow = [BlockRows(part.block, columns, schema, number, part.places) for number, part in enumerate(parts)]
-        batches = await self._steps.rows(
-            Project(_over(step, self._steps.leaf(FragmentInput(output, [], narrow))), passing(output[-1:]))
-        )
-        return parts if batches is None else await self._steps.workers.compute(_by_numbers, parts, batches)
-
-
-def _by_numbers(parts: Sequence[BlockRows], batches: Sequence[pa.RecordBatch]) -> list[BlockRows]:
-    if not batches:
-        return []
-    numbers = np.sort(np.concatenate([batch.column(0).to_numpy() for batch in batches]))
-    runs = np.split(numbers, np.flatnonzero(np.diff(numbers >> PLACE_BITS)) + 1)
-    return [parts[run[0] >> PLACE_BITS].only(run & (2**PLACE_BITS - 1)) for run in runs]
-
-
-def _over(step: Relation, leaf: ExchangeInput) -> Relation:
-    return leaf if isinstance(step, ExchangeInput) else with_children(step, [_over(children(step)[0], leaf)])
 
 
 def _used_columns(relation: Relation) -> set[int]:

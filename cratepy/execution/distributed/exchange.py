@@ -68,14 +68,21 @@ def stream_key(run_id: str, *, phase: int, sender: str) -> str:
 class Outbox:
     """The open streams of one phase on one node. Made by :func:`outbox`."""
 
-    def __init__(self, output: Output, senders: Sequence[Sender], are_local: Sequence[bool], workers: Workers) -> None:
+    def __init__(
+        self,
+        output: Output,
+        senders: Sequence[Sender],
+        are_local: Sequence[bool],
+        workers: Workers,
+        on_sent: Callable[[int], None],
+    ) -> None:
         assert not isinstance(output, Gather) or len(senders) == 1, "a gather has one receiver"
         self._output = output
         self._senders: list[Sender | None] = list(senders)
         self._are_local = are_local
         self._workers = workers
         self._compresses = True
-        self.bytes_sent = 0
+        self._on_sent = on_sent
 
     async def send(self, partition: int, batch: pa.RecordBatch) -> None:
         """Send the rows where they belong, when there is room. Raises NobodyListens, PeerUnavailable."""
@@ -88,14 +95,20 @@ class Outbox:
                 targets = list(range(len(self._senders)))
             case _:
                 assert_never(self._output)
-        for piece in slices(batch):
+        # What is gathered may go on to a client, who gets a batch at a time.
+        is_gathered = isinstance(self._output, Gather)
+        for piece in (
+            slices(batch)
+            if is_gathered
+            else slices(batch, limits.EXCHANGED_BATCH_ROWS, limits.COMPRESSED_BATCH_BYTES_MAX)
+        ):
             message: pa.Buffer | None = None
             for target in targets:
                 if self._are_local[target]:
                     await self._send(target, piece)
                 else:
                     message = await self._message(piece) if message is None else message
-                    self.bytes_sent += message.size
+                    self._on_sent(message.size)
                     await self._send(target, (piece.schema, message))
 
     async def _message(self, batch: pa.RecordBatch) -> pa.Buffer:
@@ -136,17 +149,18 @@ async def outbox(
     receivers: Sequence[str],
     key: str,
     error_of: Callable[[BaseException], ErrorPair],
+    on_sent: Callable[[int], None],
 ) -> AsyncIterator[Outbox]:
     """Streams to all receivers for as long as the block; left by an exception, they end with ``error_of`` it.
 
-    Raises PeerUnavailable if a receiver cannot be reached. NobodyListens raised inside ends the block quietly.
+    ``on_sent`` is told the bytes that go to other nodes. Raises PeerUnavailable if a receiver cannot be reached. NobodyListens raised inside ends the block quietly.
     """
     senders: list[Sender] = []
     box: Outbox | None = None
     try:
         for receiver in receivers:
             senders.append(await streams.open_stream(receiver, key))  # noqa: PERF401 - each must be ended if the next fails
-        box = Outbox(output, senders, [receiver == node_id for receiver in receivers], workers)
+        box = Outbox(output, senders, [receiver == node_id for receiver in receivers], workers, on_sent)
         yield box
     except NobodyListens:
         return

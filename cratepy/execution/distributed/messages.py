@@ -32,6 +32,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     phases: tuple[Phase, ...]
     context: StatementContext
+    #: All its nodes partition texts by the engine's hash, and compare the keys of a top-k phase. Earlier versions do neither.
+    has_current_nodes: bool = False
 
 
 class StartRun(msgspec.Struct, frozen=True, kw_only=True):

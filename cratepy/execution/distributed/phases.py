@@ -35,9 +35,10 @@ from cratepy.execution.access.narrowing import narrowed
 from cratepy.execution.access.sources import Leaf, LocalSources, leaves, read_leaf
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.cpu import Workers
-from cratepy.execution.distributed.exchange import Receiver, Streams, collect_all, outbox, pass_on, stream_key
+from cratepy.execution.distributed.exchange import Outbox, Receiver, Streams, collect_all, outbox, pass_on, stream_key
 from cratepy.execution.distributed.passing import Passer, passing
 from cratepy.execution.distributed.profiles import Profiles
+from cratepy.execution.distributed.rivals import RivalNodes, has_rivals
 from cratepy.execution.distributed.runs import Run
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.spilled_groups import SpilledGroups, spillable_grouping
@@ -45,12 +46,13 @@ from cratepy.execution.distributed.unroutable import node_lost, node_stops, unro
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput
+from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.engine.trees import has_repeated_part
 from cratepy.execution.external import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.running import run as run_operators
-from cratepy.model.plan import HashPartition, Phase
+from cratepy.model.plan import Broadcast, HashPartition, Output, Phase
 from cratepy.model.relations import (
     Aggregation,
     ExchangeInput,
@@ -63,6 +65,7 @@ from cratepy.model.relations import (
     children,
     output_columns,
 )
+from cratepy.model.types import IDENTICAL_KINDS
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
@@ -204,24 +207,42 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
             await compute(inputs, lambda _, batch: deliver(batch))
             return True
         inputs = await _inputs(phase, run, parts, receivers, operation, stack)
-        async with outbox(
-            parts.streams,
-            phase.output,
-            parts.workers,
-            node_id=parts.node_id,
-            receivers=run.phase(phase.output.phase).nodes,
-            key=stream_key(run.id, phase=phase.id, sender=parts.node_id),
-            error_of=lambda raised: error_to_wire(_stream_error(raised, run, parts)),
-        ) as box:
+        key = stream_key(run.id, phase=phase.id, sender=parts.node_id)
+        async with _outbox(phase.output, run.phase(phase.output.phase).nodes, key, run, parts, operation) as box:
 
             async def send(partition: int, batch: pa.RecordBatch) -> bool:
                 await box.send(partition, batch)
                 operation.rows_given += batch.num_rows
-                operation.bytes_sent = box.bytes_sent
                 return True
 
             await compute(inputs, send)
         return True
+
+
+def _outbox(
+    output: Output, receivers: Sequence[str], key: str, run: Run, parts: NodeParts, operation: Operation
+) -> contextlib.AbstractAsyncContextManager[Outbox]:
+    def on_sent(size: int) -> None:
+        operation.bytes_sent += size
+
+    return outbox(
+        parts.streams,
+        output,
+        parts.workers,
+        node_id=parts.node_id,
+        receivers=receivers,
+        key=key,
+        error_of=lambda raised: error_to_wire(_stream_error(raised, run, parts)),
+        on_sent=on_sent,
+    )
+
+
+def _rivals(phase: Phase, run: Run, parts: NodeParts, operation: Operation, stack: contextlib.ExitStack) -> RivalNodes:
+    keys = {node: f"{stream_key(run.id, phase=phase.id, sender=node)}/keys" for node in phase.nodes}
+    own = keys.pop(parts.node_id)
+    receivers = [stack.enter_context(contextlib.closing(parts.streams.accept_stream(key))) for key in keys.values()]
+    opened = partial(_outbox, Broadcast(phase.id), list(keys), own, run, parts, operation)
+    return RivalNodes(phase.nodes.index(parts.node_id), opened, receivers)
 
 
 def _counting(deliver: Deliver, operation: Operation) -> Deliver:
@@ -336,14 +357,15 @@ async def _compute(
 ) -> None:
     """Run the fragment and give its batches to ``take`` until that returns False."""
     context = run.plan.context
-    relation, inputs = await narrowed(phase.relation, inputs, context, engine=parts.engine, workers=parts.workers)
+    rivals = _rivals(phase, run, parts, operation, stack) if has_rivals(phase, run.plan) else None
+    relation, inputs = await narrowed(
+        phase.relation, inputs, context, engine=parts.engine, workers=parts.workers, rivals=rivals
+    )
+    if rivals is not None:
+        await rivals.abstain()
     operation.rows_read = sum(given.row_count for given in inputs if not isinstance(given.files, FileChunks))
-    partition_by: tuple[int, ...] = ()
-    partition_count = 1
-    if isinstance(phase.output, HashPartition):
-        partition_by = phase.output.keys
-        partition_count = len(run.phase(phase.output.phase).nodes)
-    if partition_count == 1:
+    partitioning = _partitioning(phase, run)
+    if partitioning is None:
         ran = await run_operators(
             relation,
             inputs,
@@ -367,8 +389,7 @@ async def _compute(
                 relation,
                 inputs,
                 context,
-                partition_by=partition_by,
-                partition_count=partition_count,
+                partitioning=partitioning,
                 tells_of_groups=grouping is not None,
             ) as fragment:
                 while (item := await fragment.receive()) is not None:
@@ -381,6 +402,15 @@ async def _compute(
         new_buffer = partial(_buffer, parts, operation, stack)
         spilled = SpilledGroups(context, engine=parts.engine, workers=parts.workers, new_buffer=new_buffer)
         relation, inputs = await spilled.without(grouping, relation, inputs)
+
+
+def _partitioning(phase: Phase, run: Run) -> Partitioning | None:
+    if not isinstance(phase.output, HashPartition) or (count := len(run.phase(phase.output.phase).nodes)) == 1:
+        return None
+    # Both sides of a join have keys of the same kinds, and so the same hash.
+    kinds = {column.type.kind for column in output_columns(phase.relation) if column.id in phase.output.keys}
+    is_engines = run.plan.has_current_nodes and "text" in kinds and kinds <= IDENTICAL_KINDS
+    return Partitioning(phase.output.keys, count, by_engine=is_engines)
 
 
 def operation_name(relation: Relation) -> str:

@@ -172,10 +172,11 @@ class QueryRunner:
         shards, missing = resolve_shards(self._copies, phases, self._parts.node_id)
         if missing:
             raise shards_missing(self._parts.name_of(self._parts.node_id), missing, self._cluster.state)
+        are_current = all(self._transport.messages(node_id) >= 3 for phase in phases for node_id in phase.nodes)
         return Run(
             id=job.next_run_id(),
             handler_id=self._parts.node_id,
-            plan=RunPlan(phases=phases, context=context),
+            plan=RunPlan(phases=phases, context=context, has_current_nodes=are_current),
             shards=shards,
         )
 

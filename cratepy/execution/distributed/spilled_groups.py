@@ -21,7 +21,7 @@ from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.measures import FRAMES
-from cratepy.execution.engine.partitioning import taken
+from cratepy.execution.engine.partitioning import Partitioning, taken
 from cratepy.execution.engine.trees import has_repeated_part, limit_end, named_columns, nodes, passing
 from cratepy.model.expressions import Literal
 from cratepy.model.plan import StatementContext
@@ -74,7 +74,11 @@ class SpilledGroups:
         rows = _grouped_rows(grouping)
         columns = output_columns(rows)
         keys = passing(output_columns(grouping)[: len(grouping.keys)])
-        step = _with(step, grouping, Aggregation(ExchangeInput(0, columns), keys, grouping.aggregates))
+        step = _with(
+            step,
+            grouping,
+            Aggregation(ExchangeInput(0, columns), keys, grouping.aggregates, likely_rows=grouping.likely_rows),
+        )
         groups = self._new_buffer(self._chunk_bytes)
         async with self._engine.partitioning_turn:
             parts = await self._partitioned(rows, inputs[first:end], _hashed_keys(grouping))
@@ -92,7 +96,9 @@ class SpilledGroups:
         parts = [self._new_buffer(0) for _ in range(limits.GROUP_PARTS)]
         held: list[pa.RecordBatch] = []
         size = 0
-        async with self._engine.open(rows, inputs, self._context, hashed=keys) as stream:
+        async with self._engine.open(
+            rows, inputs, self._context, partitioning=Partitioning(keys, 1, by_engine=True)
+        ) as stream:
             while True:
                 if item := await stream.receive():
                     held.append(item[1])

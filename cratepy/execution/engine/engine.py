@@ -33,6 +33,7 @@ from cratepy.execution.engine.layout import (
     session_kind,
 )
 from cratepy.execution.engine.measures import FRAMES
+from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.engine.registering import register_inputs
 from cratepy.execution.engine.render import Renderer
 from cratepy.execution.engine.sessions import SessionKind, Sessions, Way, hash_function
@@ -162,15 +163,12 @@ class Engine:
         inputs: Sequence[FragmentInput],
         context: StatementContext,
         *,
-        partition_by: tuple[int, ...] = (),
-        partition_count: int = 1,
-        hashed: tuple[int, ...] = (),
+        partitioning: Partitioning | None = None,
         tells_of_groups: bool = False,
     ) -> FragmentStream:
         """The fragment as a stream; it starts when its scope is entered and stops when it is left.
 
-        ``partition_by`` are ids of output columns whose hash chooses one of ``partition_count`` partitions. The engine's own hash of
-        the columns ``hashed`` comes as one more column. With ``tells_of_groups`` the stream raises GroupsExhausted instead of spilling them.
+        With ``tells_of_groups`` the stream raises GroupsExhausted instead of spilling them.
         """
         notes = Notes()
         ways = self._ways(relation, inputs, context)
@@ -181,7 +179,9 @@ class Engine:
 
         def start() -> Any:
             fragment = self._prepared(relation, inputs, context, notes, ways[0])
-            return _typed_stream(fragment.with_hash(hashed) if hashed else fragment)
+            return _typed_stream(
+                fragment.with_hash(partitioning.keys) if partitioning and partitioning.by_engine else fragment
+            )
 
         def restart(error: BaseException) -> Callable[[], Any] | None:
             if (
@@ -208,8 +208,7 @@ class Engine:
             turn=turn,
             translate=lambda error: self._translated(error, notes, context),
             stop=notes.stop,
-            partition_keys=tuple(ids.index(key) for key in partition_by),
-            partition_count=partition_count,
+            split=(partitioning or Partitioning((), 1)).splitter(ids),
         )
 
     async def run_small(

@@ -23,6 +23,7 @@ _JOIN_PARTITIONS: Final = 2
 #: More groups than this are spread over more hash tables than there are threads: small ones stay in the processor's cache.
 _CACHED_GROUPS_MAX: Final = 131_072
 _GROUP_PARTITIONS: Final = 8
+_SMALL_GROUP_ROWS: Final = 4
 #: What spills holds many batches at once, so with a small pool they have to be short.
 _POOL_BYTES_A_ROW: Final = 16 * limits.KIB
 _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
@@ -52,7 +53,7 @@ def session_kind(
     is_chosen = bool(sides) and is_parallel and all(sides)
     largest = max((one.row_count for one in inputs), default=0)
     groups = min(largest, max((node.likely_rows for node in operators if isinstance(node, Aggregation)), default=0))
-    is_spread = is_parallel and has_room and groups > _CACHED_GROUPS_MAX
+    is_spread = is_parallel and memory_bytes >= limits.HEAVY_FRAGMENT_BYTES and groups > _CACHED_GROUPS_MAX
     return SessionKind(
         max(scanners, _GROUP_PARTITIONS) if is_spread else scanners,
         batch_rows,
@@ -62,6 +63,7 @@ def session_kind(
         has_chosen_sides=is_chosen,
         has_long_probes=is_chosen and has_room and largest > _SHARED_BUILD_ROWS_MAX,
         memory_bytes=memory_bytes if has_own_pool else 0,
+        has_small_groups=is_spread and groups * _SMALL_GROUP_ROWS >= largest,
         scanners=scanners,
         deals_batches=not is_parallel or any(map(_makes_rows, operators)) or not all(map(_is_batches, inputs)),
     )

@@ -1,24 +1,46 @@
 """Rows to partitions by the hash of key columns: equal keys meet, on every node and in every process.
 
-In: a batch, the positions of its key columns, the number of partitions. Out: the batch's rows per partition. The hash is
-our own (xxHash64 of the value's bytes and a mixing of columns), because nodes must agree; keys compared with each other
+In: a batch, the positions of its key columns, the number of partitions. Out: the batch's rows per partition. Nodes must agree on the hash,
+so it is not that of the engine's tables: it is our own (xxHash64 of the value's bytes and a mixing of columns), or Spark's. Keys compared with each other
 have one type (the planner casts). NULLs are equal to each other, as are 0.0 and -0.0, and all NaNs.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 import xxhash
 
+from cratepy.records import dataclass
 from cratepy.storage import columns
 from cratepy.storage.bulk_hashing import mixed
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
 _SAMPLE_ROWS: Final = 1_024
+
+
+#: Gives the partitions of a batch that have rows.
+Split = Callable[[pa.RecordBatch], list[tuple[int, pa.RecordBatch]]]
+
+
+@dataclass(frozen=True, slots=True)
+class Partitioning:
+    #: Ids of output columns.
+    keys: tuple[int, ...]
+    count: int
+    #: The engine's threads compute Spark's ``xxhash64`` as a last column: ours costs a Python call for each text. With one partition the column stays.
+    by_engine: bool = False
+
+    def splitter(self, ids: Sequence[int]) -> Split:
+        """For batches of these columns."""
+        if self.by_engine and self.count > 1:
+            return partial(_by_last_column, count=self.count)
+        return partial(partitioned, keys=tuple(map(ids.index, self.keys)), count=self.count)
 
 
 def hashes(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, Any]:
@@ -83,9 +105,18 @@ def partitioned(batch: pa.RecordBatch, keys: tuple[int, ...], count: int) -> lis
     """The non-empty partitions of a batch, rows in their order."""
     if count == 1 or batch.num_rows == 0:
         return [(0, batch)] if batch.num_rows else []
-    targets = (hashes(batch, keys) % np.uint64(count)).astype(
-        np.min_scalar_type(count)
-    )  # Narrow ones are sorted by radix.
+    return _by_hashes(batch, hashes(batch, keys), count)
+
+
+def _by_last_column(batch: pa.RecordBatch, count: int) -> list[tuple[int, pa.RecordBatch]]:
+    """By its high half: what one node got of an exchange may be dealt out to files by the low one."""
+    last = batch.num_columns - 1
+    return _by_hashes(batch.remove_column(last), batch.column(last).to_numpy().view(np.uint64) >> np.uint64(32), count)
+
+
+def _by_hashes(batch: pa.RecordBatch, of_rows: np.ndarray, count: int) -> list[tuple[int, pa.RecordBatch]]:
+    # Narrow numbers are sorted by radix.
+    targets = (of_rows % np.uint64(count)).astype(np.min_scalar_type(count))
     order = np.argsort(targets, kind="stable")
     bounds: Any = np.searchsorted(targets[order], np.arange(count + 1))
     found: list[tuple[int, pa.RecordBatch]] = []

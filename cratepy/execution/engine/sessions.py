@@ -54,6 +54,8 @@ class SessionKind:
     has_long_probes: bool = False
     #: Of a statement with a pool of its own; else 0.
     memory_bytes: int = 0
+    #: Likely there are so many groups for the rows that it is hardly worth trying to group within each partition first.
+    has_small_groups: bool = False
     #: Partitions that the inputs come in.
     scanners: int = 1
     #: The engine deals out the batches of an input with fewer partitions than the fragment has.
@@ -132,6 +134,7 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
         "optimizer.enable_join_dynamic_filter_pushdown": False,
         # Grouping within each partition first is given up sooner: at 0.8 tables of a million groups were filled twice.
         "execution.skip_partial_aggregation_probe_ratio_threshold": 0.3,
+        "execution.skip_partial_aggregation_probe_rows_threshold": 16_384 if kind.has_small_groups else 100_000,
         "execution.collect_statistics": False,
         "execution.sort_spill_reservation_bytes": min(10 * limits.MIB, memory_bytes // 32),
         # Sorting the branches of a union each for itself fails at planning if a key is constant in one of them.

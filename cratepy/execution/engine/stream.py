@@ -21,7 +21,7 @@ import pyarrow as pa
 import trio
 
 from cratepy.errors import CrateError
-from cratepy.execution.engine.partitioning import partitioned
+from cratepy.execution.engine.partitioning import Split
 
 if TYPE_CHECKING:
     import asyncio
@@ -44,8 +44,7 @@ class FragmentStream:
         turn: Callable[[], trio.CapacityLimiter | None],
         translate: Callable[[BaseException], CrateError],
         stop: Callable[[], None],
-        partition_keys: tuple[int, ...],
-        partition_count: int,
+        split: Split,
     ) -> None:
         self._loop_of = loop_of
         self._loop: LoopThread | None = None
@@ -55,8 +54,7 @@ class FragmentStream:
         self._turn: trio.CapacityLimiter | None = None
         self._translate = translate
         self._stop = stop
-        self._keys = partition_keys
-        self._count = partition_count
+        self._split = split
         self._ready: collections.deque[tuple[int, pa.RecordBatch]] = collections.deque()
         self._wakeup = trio.Event()
         self._room: asyncio.Event | None = None
@@ -155,7 +153,7 @@ class FragmentStream:
             async for batch in stream:
                 if self._is_left:
                     return
-                self._ready.extend(partitioned(batch, self._keys, self._count))
+                self._ready.extend(self._split(batch))
                 self._notify()
                 while len(self._ready) >= READY_BATCHES_MAX and not self._is_left:
                     self._room.clear()

@@ -3,7 +3,7 @@
 Rows that are together, or partitioned by the group keys already, are aggregated where they are. Otherwise each node
 aggregates its own rows first and the parts are merged: on the handler, or, if there may be many groups (a large input, many by the
 statistics, or a DISTINCT of unknown size), partitioned by the keys over the nodes that made them. An aggregate that cannot be computed in
-parts gets its rows unaggregated, partitioned unless they are surely few.
+parts gets its rows unaggregated, partitioned unless they are surely few; so do groups of a few rows each, which a node alone would hardly shrink.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from cratepy.model.expressions import Aggregate, Column
 from cratepy.model.relations import Aggregation, Item, Project
 from cratepy.records import dataclass
 from cratepy.sql.plan.fragments import Fragment, Workshop, computed, grown, is_partitionable
+from cratepy.sql.plan.likely_rows import has_small_groups
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,8 @@ def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, shop: W
     if parts is None:
         is_few = shop.estimates.is_small(aggregation.child)
         return _unsplit(aggregation, fragment, shop, keys=() if is_few else keys)
+    if keys and aggregation.likely_rows > limits.GATHERED_GROUPS_MAX and has_small_groups(aggregation, shop.estimates):
+        return _unsplit(aggregation, fragment, shop, keys=keys)
     # DISTINCT often keeps most of its rows; aggregates are asked for because they do not.
     is_many = shop.estimates.is_large(aggregation.child) or aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
     is_many = is_many or not (aggregation.aggregates or shop.estimates.is_small(aggregation.child))

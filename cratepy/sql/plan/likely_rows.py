@@ -35,6 +35,7 @@ SHARE_OF_VALUE: Final = 0.1
 SHARE_OF_CONDITION: Final = 0.3
 #: Bounds are of a sample, and plans are kept while rows come: no range is taken to be empty.
 _SHARE_OF_RANGE_MIN: Final = 0.001
+_SMALL_GROUP_ROWS: Final = 4
 
 
 def likely_rows(relation: Relation, estimates: Estimates) -> float | None:
@@ -57,6 +58,14 @@ def likely_rows(relation: Relation, estimates: Estimates) -> float | None:
         case _:
             rows = estimates.rows(relation)
             return None if rows is None else max(1.0, float(rows))
+
+
+def has_small_groups(aggregation: Aggregation, estimates: Estimates) -> bool:
+    """Whether one key alone has nearly as many values as there are rows. Several together say nothing: they may depend on each other."""
+    columns = (key.expression for key in aggregation.keys if isinstance(key.expression, Column))
+    values = max((_different(column, aggregation.child, estimates) or 0 for column in columns), default=0)
+    rows = estimates.rows(aggregation.child)
+    return rows is not None and values * _SMALL_GROUP_ROWS >= rows
 
 
 def _joined(join: Join, estimates: Estimates) -> float | None:

@@ -13,7 +13,7 @@ import trio
 from cratepy import errors
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
-from cratepy.execution.engine.partitioning import partitioned
+from cratepy.execution.engine.partitioning import Partitioning, partitioned
 from cratepy.model.arrow import arrow_schema, from_arrow
 from cratepy.model.expressions import (
     Branch,
@@ -535,7 +535,7 @@ def test_rows_are_partitioned_by_the_hash_of_their_keys(engine: Engine) -> None:
 
     async def main(keys: tuple[int, ...]) -> dict[Any, set[int]]:
         seen: dict[Any, set[int]] = {}
-        async with engine.open(leaf, [table], CONTEXT, partition_by=keys, partition_count=7) as stream:
+        async with engine.open(leaf, [table], CONTEXT, partitioning=Partitioning(keys, 7)) as stream:
             while (received := await stream.receive()) is not None:
                 partition, batch = received
                 for row in batch.to_pylist():

@@ -1,0 +1,150 @@
+"""ORDER BY with LIMIT, and a filter of wide rows, run over their own columns and the rows' numbers; other columns are read of the rows that remain.
+
+Where several nodes look for the first rows of one order, they tell each other the keys of their candidates, so that only the winners of all are
+read and sent. (Late materialization: Abadi and others, "Materialization Strategies in a Column-Oriented DBMS", 2007.)
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, Protocol
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.access.block_ranks import best_rank, has_bounds, rank
+from cratepy.execution.access.block_rows import PLACE_BITS, ROW_NUMBER, BlockRows, row_count
+from cratepy.execution.access.early_steps import EarlySteps, tried
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.trees import column_of, expressions_of, limit_end, named_columns, nodes, passing
+from cratepy.functions.failing import may_fail
+from cratepy.model.access_paths import AccessPath
+from cratepy.model.arrow import arrow_schema, from_arrow
+from cratepy.model.expressions import Column, Literal, SortKey
+from cratepy.model.relations import (
+    ExchangeInput,
+    Filter,
+    Limit,
+    OutputColumn,
+    Project,
+    Relation,
+    ScanColumn,
+    Sort,
+    children,
+    with_children,
+)
+from cratepy.model.types import BIGINT
+
+#: A step of its own for a filter pays if it spares so many columns.
+_WIDE_COLUMNS: Final = 8
+#: Bits of a row's number that count the blocks of one node; the node's place stands above them.
+_BLOCK_BITS: Final = 32
+
+
+class Rivals(Protocol):
+    """The other nodes that look for the first rows of the same order."""
+
+    #: Of this node among all.
+    place: int
+
+    async def compare(self, keys: pa.RecordBatch) -> list[pa.RecordBatch]:
+        """Give them the keys of this node's candidates, and take theirs; once."""
+
+
+async def keep_filtered(step: Filter, leaf: ExchangeInput, steps: EarlySteps) -> None:
+    """Leave those rows of the leaf that pass the filter above it, if that pays."""
+    is_wide = steps.is_forced or len(leaf.columns) - len(named_columns(step)) >= _WIDE_COLUMNS
+    if is_wide and _may_run_twice(step, leaf, steps) and not may_fail(step.predicate):
+        parts = steps.parts(leaf.phase)
+        if steps.pays(await _chosen(step, tried(parts), steps), tried(parts)):
+            steps.keep(leaf.phase, await _chosen(step, parts, steps))
+
+
+async def keep_top(limit: Limit, leaf: ExchangeInput, steps: EarlySteps, rivals: Rivals | None) -> None:
+    """Leave those rows of the leaf that may be within the limit; a sort and perhaps a filter stand between the two."""
+    assert isinstance(limit.child, Sort)
+    count = limit_end(limit, steps.context) or 0
+    if not 0 < count <= limits.TOP_ROWS_MAX or not _may_run_twice(limit, leaf, steps):
+        return
+    step = Limit(limit.child, Literal(count, BIGINT))
+    parts: Sequence[BlockRows] = await _contenders(step, limit.child.keys[0], count, steps.parts(leaf.phase), steps)
+    if parts and (rivals is not None or len(leaf.columns) > len(named_columns(step))):
+        parts = await _chosen(step, parts, steps)
+    if rivals is not None and 0 < row_count(parts) <= count:
+        parts = await _winners_of_all(limit.child.keys, count, parts, steps, rivals)
+    steps.keep(leaf.phase, parts)
+
+
+async def _contenders(
+    step: Limit, key: SortKey, count: int, parts: list[BlockRows], steps: EarlySteps
+) -> list[BlockRows]:
+    """Blocks are ranked in the order of their best values, until the next cannot beat the last of the winners so far."""
+    column = key.expression
+    if not has_bounds(key):
+        return parts
+    assert isinstance(column, Column)
+    source, best = parts[0].source_of(column.id), partial(best_rank, key=key)
+    rest = await steps.workers.compute(lambda: sorted(parts, key=best))
+    winners, at_once = list[BlockRows](), 4
+    while len(rest) > at_once and (at_once < len(parts) // 4 or steps.is_forced):
+        winners, rest = list(await _chosen(step, winners + rest[:at_once], steps)), rest[at_once:]
+        if row_count(winners) == count:
+            values = await steps.each(lambda part: from_arrow(part.column(source), column.type), winners)
+            last = max(rank(value, key) for of_block in values for value in of_block)
+            rest = rest[: bisect.bisect_right(rest, last, key=best)]
+        at_once *= 4
+    return winners + rest
+
+
+async def _winners_of_all(
+    keys: tuple[SortKey, ...], count: int, parts: Sequence[BlockRows], steps: EarlySteps, rivals: Rivals
+) -> Sequence[BlockRows]:
+    """Those of the rows that are among the first of all nodes. Their numbers decide ties, in the same way on every node."""
+    first = rivals.place << _BLOCK_BITS
+    columns, narrow = _numbered(parts, named_columns(Sort(ExchangeInput(0, ()), keys)), steps, first)
+    own = await steps.workers.compute(lambda: pa.concat_batches([part.read() for part in narrow]))
+    # The column of the numbers may have another id there.
+    others = [batch.rename_columns(own.schema.names) for batch in await rivals.compare(own)]
+    ordered = Sort(steps.leaf(FragmentInput(columns, [[own, *others]])), (*keys, SortKey(column_of(columns[-1]))))
+    batches = await steps.rows(Project(Limit(ordered, Literal(count, BIGINT)), passing(columns[-1:])))
+    return parts if batches is None else await steps.workers.compute(_by_numbers, parts, batches, first)
+
+
+def _may_run_twice(step: Relation, leaf: ExchangeInput, steps: EarlySteps) -> bool:
+    expressions = (one for node in nodes(step) for one in expressions_of(node))
+    return steps.takes(AccessPath.LATE_READING, leaf) and all(map(steps.is_repeatable, expressions))
+
+
+async def _chosen(step: Relation, parts: Sequence[BlockRows], steps: EarlySteps) -> Sequence[BlockRows]:
+    """The rows of the parts that the operators give; all, if those are too many."""
+    columns, narrow = _numbered(parts, named_columns(step), steps)
+    batches = await steps.rows(
+        Project(_over(step, steps.leaf(FragmentInput(columns, [], narrow))), passing(columns[-1:]))
+    )
+    return parts if batches is None else await steps.workers.compute(_by_numbers, parts, batches)
+
+
+def _numbered(
+    parts: Sequence[BlockRows], named: set[int], steps: EarlySteps, first: int = 0
+) -> tuple[tuple[OutputColumn, ...], list[BlockRows]]:
+    """The parts with these columns only, and with the rows' numbers behind them; the parts count from ``first``."""
+    scanned = (*(c for c in parts[0].columns if c.id in named), ScanColumn(steps.new_id(), "", BIGINT, ROW_NUMBER))
+    columns = tuple(OutputColumn(c.id, c.name, c.type) for c in scanned)
+    schema = arrow_schema(columns)
+    return columns, [BlockRows(part.block, scanned, schema, n, part.places) for n, part in enumerate(parts, first)]
+
+
+def _by_numbers(parts: Sequence[BlockRows], batches: Sequence[pa.RecordBatch], first: int = 0) -> list[BlockRows]:
+    """Numbers of other parts are passed over."""
+    numbers = np.concatenate([np.empty(0, np.int64), *(batch.column(0).to_numpy() for batch in batches)])
+    numbers -= first << PLACE_BITS
+    numbers = np.sort(numbers[(numbers >= 0) & (numbers < len(parts) << PLACE_BITS)])
+    runs = np.split(numbers, np.flatnonzero(np.diff(numbers >> PLACE_BITS)) + 1)
+    return [parts[run[0] >> PLACE_BITS].only(run & (2**PLACE_BITS - 1)) for run in runs if len(run)]
+
+
+def _over(step: Relation, leaf: ExchangeInput) -> Relation:
+    return leaf if isinstance(step, ExchangeInput) else with_children(step, [_over(children(step)[0], leaf)])
