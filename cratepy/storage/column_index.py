@@ -49,7 +49,7 @@ class IndexSearch:
             except SegmentDamaged as error:
                 raise block.damaged(error) from error
             if found is not None:
-                return found if block.selection is None else _live(found, block.selection)
+                return block.live_places(found)
         return None
 
     def _stored_places(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
@@ -103,8 +103,3 @@ def _order(block: LiveBlock, source: str) -> tuple[memoryview, int]:
     assert column is not None, "it has bounds"
     places = pc.array_sort_indices(column)[: len(column) - column.null_count].to_numpy().astype(np.uint16)
     return memoryview(places), places.nbytes + _NOTE_BYTES
-
-
-def _live(stored: np.ndarray, selection: np.ndarray) -> np.ndarray:
-    places = selection.searchsorted(stored).clip(max=len(selection) - 1)
-    return places[selection[places] == stored].astype(np.uint16)

@@ -104,6 +104,13 @@ class LiveBlock:
     def stored_places(self, places: np.ndarray) -> np.ndarray:
         return places if self.selection is None else self.selection[places]
 
+    def live_places(self, stored: np.ndarray) -> np.ndarray:
+        """The other way round; dead rows have none."""
+        if self.selection is None:
+            return stored.astype(np.uint16)
+        places = self.selection.searchsorted(stored).clip(max=len(self.selection) - 1)
+        return places[self.selection[places] == stored].astype(np.uint16)
+
     def derived(self, source: str, name: str, make: Callable[[pa.Array], tuple[T, int]]) -> T:
         """What ``make`` computes of a column, with its bytes: it is kept in the node's cache as columns are."""
         generation = 0 if self.selection is None else self.live.generation
@@ -122,11 +129,11 @@ class LiveBlock:
             raise self.damaged(error) from error
 
 
-def live_blocks(core: ShardCore, ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+def live_blocks(core: ShardCore, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
     """Oldest first, none empty. Blocks in which no row can be in all ``ranges`` are left out."""
     blocks = []
     first = 0
-    for live in core.state.segments:
+    for live in segments:
         for index, block in enumerate(live.segment.blocks):
             selection = _selection(live, index, core.cache)
             count = block.row_count if selection is None else len(selection)

@@ -55,6 +55,7 @@ from cratepy.storage.segment import Segment, verify_segment
 from cratepy.storage.shard_stats import shard_figures, shard_stats
 from cratepy.storage.statistics import joined_bounds
 from cratepy.storage.stored import SegmentDamaged
+from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.usual import ShortSearch
 from cratepy.storage.tombstones import read_tombstones
@@ -278,7 +279,7 @@ class Shard:
         self._core.raise_if_unusable()
         self._core.check_sizes()
         self.wake()
-        return live_blocks(self._core, ranges)
+        return live_blocks(self._core, self._core.state.segments, ranges)
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
         """Rows that match full-text queries, as of the last refresh: see :class:`SearchRequest`.
@@ -287,6 +288,15 @@ class Shard:
         """
         self.wake()
         return self._searched(ShardText.search, request)
+
+    def matches(self, request: SearchRequest) -> Matches:
+        """Which rows :meth:`search` gives, before any is read; ``ranges`` play no part. Raises what that raises."""
+        self.wake()
+        return self._searched(ShardText.matches, request)
+
+    def blocks_of(self, matches: Matches, ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+        """:meth:`blocks` as of the refresh that was searched."""
+        return live_blocks(self._core, matches.segments, ranges)
 
     def best(self, request: SearchRequest) -> list[tuple[Any, ...]]:
         """What ``search`` gives for a request with a limit, as rows of SQL values (``_doc`` and ``_raw`` as JSON texts)."""

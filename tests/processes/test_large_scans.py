@@ -372,3 +372,45 @@ def test_groups_of_single_rows_are_grouped_once_and_texts_meet_by_their_hash(spr
     assert any(plan.count("GroupHashAggregate") == 2 for plan in plans)
     assert spread.execute(sql).fetchall() == [(240_000, 1)]
     assert spread.execute("SELECT count(*) FROM spread a JOIN spread b ON a.t1 = b.t0").fetchall() == [(239_999,)]
+
+
+@pytest.fixture(scope="module")
+def lines(node, duck):
+    """A log with words in a third of its rows, in most, and in few; DuckDB has the same rows."""
+    words = "CASE WHEN n % 3 = 0 THEN 'error ' ELSE '' END || CASE WHEN n % 10 > 0 THEN 'usual ' ELSE '' END || 'w' || n % 4999"
+    node.sql("CREATE TABLE lines (n int, k int, line text INDEX USING FULLTEXT) CLUSTERED INTO 2 SHARDS")
+    duck.execute("CREATE TABLE lines (n int, k int, line text)")
+    for statement in (
+        f"INSERT INTO lines SELECT n, n % 7, {words} FROM generate_series(1, 700000) g(n)",
+        "DELETE FROM lines WHERE n % 1001 = 0 OR n > 699990",
+    ):
+        duck.execute(statement)
+        node.sql(statement)
+        node.sql("REFRESH TABLE lines")
+
+
+@pytest.mark.usefixtures("lines")
+@pytest.mark.parametrize("word", ["error", "usual", "w17", "absent"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT count(*) FROM lines WHERE {}",
+        "SELECT count(*) FROM (SELECT 1 FROM lines WHERE {} LIMIT 70000) s",
+        "SELECT count(n) FROM (SELECT n FROM lines WHERE {} AND k = 1 LIMIT 9) s",
+        "SELECT k, count(*), sum(n) FROM lines WHERE {} AND n > 1000 GROUP BY 1",
+        "SELECT * FROM lines WHERE {} ORDER BY n DESC LIMIT 5",
+        "SELECT * FROM lines WHERE {} AND n % 100000 < 30 ORDER BY n LIMIT 50",
+        "SELECT * FROM lines WHERE {} ORDER BY line, n LIMIT 5",
+    ],
+)
+def test_matches_are_counted_and_read_late_with_the_same_answers(session, duck, word, sql):
+    wanted = duck.execute(sql.format(f"list_contains(string_split(line, ' '), '{word}')")).fetchall()
+    for closed in ("", "short_fragments", "late_reading"):
+        session.execute(f"SET closed_access_paths = '{closed}'")
+        found = session.execute(sql.format(f"MATCH(line, '{word}')")).fetchall()
+        assert not difference(found, wanted, is_ordered="ORDER" in sql), closed
+
+
+@pytest.mark.usefixtures("lines")
+def test_of_the_newest_matches_only_the_winners_are_read(session):
+    assert figure(session, "SELECT * FROM lines WHERE MATCH(line, 'error') ORDER BY n DESC LIMIT 5", "read") == 5

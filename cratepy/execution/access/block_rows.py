@@ -12,7 +12,7 @@ from cratepy.execution.batches import batch_of
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, from_arrow, to_arrow
 from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Scan, ScanColumn, output_columns
+from cratepy.model.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
 from cratepy.records import dataclass
 from cratepy.storage.codes import Codes
 from cratepy.storage.column_index import IndexSearch
@@ -21,6 +21,7 @@ from cratepy.storage.encoding import Piece
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.scanning import LiveBlock
 from cratepy.storage.shard import Shard
+from cratepy.storage.text.matches import Matches
 
 #: The source of a column that numbers the rows of a scan: the number of the block above the place in it.
 ROW_NUMBER: Final = "_row_number"
@@ -67,6 +68,8 @@ class BlockRows:
         return batch_of(self.schema, arrays, self.row_count)
 
     def column(self, source: str) -> pa.Array:
+        if source.startswith(MATCH_SOURCE_PREFIX):
+            return pa.repeat(True, self.row_count)  # Only rows that were found have such a column.
         if source != ROW_NUMBER:
             return self.block.column(source, self.places)
         first = self.number << PLACE_BITS
@@ -95,6 +98,30 @@ class BlockRows:
         return self.block.live.segment.may_match(self.block.index, (wanted,))
 
 
+@dataclass(frozen=True, slots=True)
+class UnsearchedRows:
+    """Those rows of a block that a text index will find when it is asked."""
+
+    #: All rows of the block.
+    whole: BlockRows
+    matches: Matches
+
+    @property
+    def row_count(self) -> int:
+        """At most."""
+        return self.whole.row_count
+
+    def memory_bytes(self) -> int:
+        return self.whole.memory_bytes()
+
+    def searched(self) -> BlockRows:
+        places = self.matches.places(self.whole.block)
+        return self.whole if places is None else self.whole.only(places)
+
+    def read(self) -> pa.RecordBatch:
+        return self.searched().read()
+
+
 def row_count(parts: Sequence[BlockRows]) -> int:
     return sum(part.row_count for part in parts)
 
@@ -121,11 +148,22 @@ def block_rows(
     search = IndexSearch(indexed, is_forced=takes_all_ways(context))
     found: list[BlockRows] = []
     for blocks in of_shards:
-        for column in scan.columns if blocks else ():
-            if not column.source.startswith("_"):
-                blocks[0].layout.type_of(column.source)
+        _check_columns(scan, blocks)
         for block in blocks:
             places = search.places(block)
             if places is None or len(places):
                 found.append(BlockRows(block, scan.columns, schema, len(found), places))
     return found
+
+
+def unsearched_rows(scan: Scan, shard: Shard, matches: Matches, ranges: Sequence[ColumnRange]) -> list[UnsearchedRows]:
+    """What statistics leave of a shard that has matches. Raises StaleRouting as :func:`block_rows` does."""
+    blocks, schema = shard.blocks_of(matches, ranges) if matches.count else [], arrow_schema(output_columns(scan))
+    _check_columns(scan, blocks)
+    return [UnsearchedRows(BlockRows(block, scan.columns, schema, 0), matches) for block in blocks]
+
+
+def _check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
+    for column in scan.columns if blocks else ():
+        if not column.source.startswith("_"):
+            blocks[0].layout.type_of(column.source)

@@ -11,7 +11,14 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.access.block_rows import CELL_ROWS_MAX, BlockRows, read_all, row_count, takes_all_ways
+from cratepy.execution.access.block_rows import (
+    CELL_ROWS_MAX,
+    BlockRows,
+    UnsearchedRows,
+    read_all,
+    row_count,
+    takes_all_ways,
+)
 from cratepy.execution.batches import batch_bytes, batch_of, batch_of_rows
 from cratepy.execution.cpu import Workers
 from cratepy.execution.engine.engine import Engine
@@ -59,6 +66,15 @@ class EarlySteps:
     def parts(self, number: int) -> list[BlockRows]:
         """The blocks of an input, if it is a scan that is not read yet."""
         return [part for part in self.inputs[number].unread if isinstance(part, BlockRows)]
+
+    def unsearched(self, number: int) -> list[UnsearchedRows]:
+        """The same, if a text index has not been asked for their rows yet."""
+        return [part for part in self.inputs[number].unread if isinstance(part, UnsearchedRows)]
+
+    async def searched(self, parts: Sequence[BlockRows | UnsearchedRows]) -> list[BlockRows]:
+        """Those that have rows. One by one: a search holds its thread for milliseconds."""
+        found = [await self.workers.compute(p.searched) if isinstance(p, UnsearchedRows) else p for p in parts]
+        return [part for part in found if part.row_count]
 
     def takes(self, path: AccessPath, leaf: ExchangeInput) -> bool:
         """Whether the path is open, and the leaf has blocks for it."""

@@ -58,6 +58,8 @@ class ScanReader:
     best: SearchRequest | None = None
     #: Whether no text index has a say in a shard: its blocks may be read directly then.
     is_plain: Callable[[Shard], bool] = lambda shard: False
+    #: What ``read`` asks for, if the index need only say which rows match: ``Shard.matches`` leaves the reading for later.
+    matched: SearchRequest | None = None
 
 
 def scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange] = ()) -> ScanReader:
@@ -103,7 +105,10 @@ def _matching(scan: Scan, context: StatementContext, ranges: tuple[ColumnRange, 
     if scan.best is not None and scan.best.tests_filter:
         return ScanReader(_passing(scan, request, sources, wanted, context), sources)
     best = None if scan.best is None or scan.best.with_ties else _best_request(scan, request, wanted)
-    return ScanReader(_search(scan, request, wanted), sources, best)
+    # Documents are made for a whole block at once, where ``search`` makes them of the rows that it finds.
+    are_stored = not any(source.startswith((SCORE, MATCH_SOURCE_PREFIX, "_doc", "_raw")) for source in request.sources)
+    matched = request if scan.best is None and required and are_stored else None
+    return ScanReader(_search(scan, request, wanted), sources, best, matched=matched)
 
 
 def _query(match: TextMatch, text: str, context: StatementContext) -> MatchQuery:

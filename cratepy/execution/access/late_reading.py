@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import bisect
 from collections.abc import Sequence
-from functools import partial
 from typing import Final, Protocol
 
 import numpy as np
@@ -16,12 +15,12 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.access.block_ranks import best_rank, has_bounds, rank
-from cratepy.execution.access.block_rows import PLACE_BITS, ROW_NUMBER, BlockRows, row_count
+from cratepy.execution.access.block_rows import PLACE_BITS, ROW_NUMBER, BlockRows, UnsearchedRows, row_count
 from cratepy.execution.access.early_steps import EarlySteps, tried
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.trees import column_of, expressions_of, limit_end, named_columns, nodes, passing
 from cratepy.functions.failing import may_fail
-from cratepy.model.access_paths import AccessPath
+from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, from_arrow
 from cratepy.model.expressions import Column, Literal, SortKey
 from cratepy.model.relations import (
@@ -43,6 +42,8 @@ _WIDE_COLUMNS: Final = 8
 #: Bits of a row's number that count the blocks of one node; the node's place stands above them.
 _BLOCK_BITS: Final = 32
 
+_Candidate = BlockRows | UnsearchedRows
+
 
 class Rivals(Protocol):
     """The other nodes that look for the first rows of the same order."""
@@ -57,8 +58,8 @@ class Rivals(Protocol):
 async def keep_filtered(step: Filter, leaf: ExchangeInput, steps: EarlySteps) -> None:
     """Leave those rows of the leaf that pass the filter above it, if that pays."""
     is_wide = steps.is_forced or len(leaf.columns) - len(named_columns(step)) >= _WIDE_COLUMNS
-    if is_wide and _may_run_twice(step, leaf, steps) and not may_fail(step.predicate):
-        parts = steps.parts(leaf.phase)
+    parts = steps.parts(leaf.phase)
+    if is_wide and parts and _may_run_twice(step, steps) and not may_fail(step.predicate):
         if steps.pays(await _chosen(step, tried(parts), steps), tried(parts)):
             steps.keep(leaf.phase, await _chosen(step, parts, steps))
 
@@ -67,10 +68,11 @@ async def keep_top(limit: Limit, leaf: ExchangeInput, steps: EarlySteps, rivals:
     """Leave those rows of the leaf that may be within the limit; a sort and perhaps a filter stand between the two."""
     assert isinstance(limit.child, Sort)
     count = limit_end(limit, steps.context) or 0
-    if not 0 < count <= limits.TOP_ROWS_MAX or not _may_run_twice(limit, leaf, steps):
+    candidates: Sequence[_Candidate] = steps.parts(leaf.phase) or steps.unsearched(leaf.phase)
+    if not 0 < count <= limits.TOP_ROWS_MAX or not candidates or not _may_run_twice(limit, steps):
         return
     step = Limit(limit.child, Literal(count, BIGINT))
-    parts: Sequence[BlockRows] = await _contenders(step, limit.child.keys[0], count, steps.parts(leaf.phase), steps)
+    parts: Sequence[BlockRows] = await _contenders(step, limit.child.keys[0], count, candidates, steps)
     if parts and (rivals is not None or len(leaf.columns) > len(named_columns(step))):
         parts = await _chosen(step, parts, steps)
     if rivals is not None and 0 < row_count(parts) <= count:
@@ -79,24 +81,32 @@ async def keep_top(limit: Limit, leaf: ExchangeInput, steps: EarlySteps, rivals:
 
 
 async def _contenders(
-    step: Limit, key: SortKey, count: int, parts: list[BlockRows], steps: EarlySteps
+    step: Limit, key: SortKey, count: int, parts: Sequence[_Candidate], steps: EarlySteps
 ) -> list[BlockRows]:
     """Blocks are ranked in the order of their best values, until the next cannot beat the last of the winners so far."""
     column = key.expression
     if not has_bounds(key):
-        return parts
+        return await steps.searched(parts)
     assert isinstance(column, Column)
-    source, best = parts[0].source_of(column.id), partial(best_rank, key=key)
+
+    def best(part: _Candidate) -> float:
+        return best_rank(part.whole if isinstance(part, UnsearchedRows) else part, key)
+
     rest = await steps.workers.compute(lambda: sorted(parts, key=best))
     winners, at_once = list[BlockRows](), 4
-    while len(rest) > at_once and (at_once < len(parts) // 4 or steps.is_forced):
-        winners, rest = list(await _chosen(step, winners + rest[:at_once], steps)), rest[at_once:]
+    # A round costs as much as reading some dozen blocks, and less than searching one.
+    is_patient = steps.is_forced or isinstance(parts[0], UnsearchedRows)
+    while len(rest) > at_once and (at_once < len(parts) // 4 or is_patient):
+        winners, rest = winners + await steps.searched(rest[:at_once]), rest[at_once:]
+        winners = winners and list(await _chosen(step, winners, steps))
         if row_count(winners) == count:
-            values = await steps.each(lambda part: from_arrow(part.column(source), column.type), winners)
+            values = await steps.each(
+                lambda part: from_arrow(part.column(part.source_of(column.id)), column.type), winners
+            )
             last = max(rank(value, key) for of_block in values for value in of_block)
             rest = rest[: bisect.bisect_right(rest, last, key=best)]
         at_once *= 4
-    return winners + rest
+    return winners + await steps.searched(rest)
 
 
 async def _winners_of_all(
@@ -113,9 +123,9 @@ async def _winners_of_all(
     return parts if batches is None else await steps.workers.compute(_by_numbers, parts, batches, first)
 
 
-def _may_run_twice(step: Relation, leaf: ExchangeInput, steps: EarlySteps) -> bool:
+def _may_run_twice(step: Relation, steps: EarlySteps) -> bool:
     expressions = (one for node in nodes(step) for one in expressions_of(node))
-    return steps.takes(AccessPath.LATE_READING, leaf) and all(map(steps.is_repeatable, expressions))
+    return is_open(AccessPath.LATE_READING, steps.context.settings) and all(map(steps.is_repeatable, expressions))
 
 
 async def _chosen(step: Relation, parts: Sequence[BlockRows], steps: EarlySteps) -> Sequence[BlockRows]:

@@ -111,6 +111,9 @@ class _Narrowing:
             found = [await self.numbered(child, inputs, is_cut=is_cut) for child in children(relation)]
             return with_children(relation, found)
         leaf = self._steps.leaf(next(inputs))
+        if not is_cut and (unsearched := self._steps.unsearched(leaf.phase)):
+            self._steps.keep(leaf.phase, await self._steps.searched(unsearched))
+            self._filtered.add(leaf.phase)
         if isinstance(relation, ExchangeInput) or relation.filter is None:
             return leaf
         step = Filter(leaf, relation.filter)

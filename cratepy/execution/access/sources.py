@@ -7,7 +7,7 @@ scans. Columns are named ``c<id>``; a column that a shard does not have is NULL.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -16,7 +16,14 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.access.block_rows import BlockRows, block_rows, read_all, takes_all_ways
+from cratepy.execution.access.block_rows import (
+    BlockRows,
+    UnsearchedRows,
+    block_rows,
+    read_all,
+    takes_all_ways,
+    unsearched_rows,
+)
 from cratepy.execution.access.index_scans import ScanReader, scan_reader
 from cratepy.execution.access.nearest import nearest_reader
 from cratepy.execution.access.pruning import column_ranges
@@ -128,20 +135,40 @@ def _scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSou
     shards, columns = list(local_shards(scan, phase, sources)), output_columns(scan)
     # With a filter the engine has to see rows before it can tell how many are enough.
     limit = scan.limit if scan.filter is None else None
-    if not all(map(reader.is_plain, shards)):
+    found: Iterable[BlockRows]
+    if reader.matched is not None:
+        matches = [shard.matches(reader.matched) for shard in shards]
+        count = sum(one.count for one in matches)
+        if not reader.matched.sources:
+            return FragmentInput(columns, [_counted(scan, count if limit is None else min(count, limit))])
+        unsearched = [
+            part for pair in zip(shards, matches, strict=True) for part in unsearched_rows(scan, *pair, ranges)
+        ]
+        if limit is None and (count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)):
+            return FragmentInput(columns, [], unsearched, is_streamed=True)
+        found = (part for part in map(UnsearchedRows.searched, unsearched) if part.row_count)
+    elif all(map(reader.is_plain, shards)):
+        found = block_rows(scan, shards, ranges, context)
+    else:
         return FragmentInput(columns, [_searched(scan, reader, shards, limit)])
-    parts = block_rows(scan, shards, ranges, context)
-    parts = parts if limit is None else list(_first(parts, limit))
+    parts = list(found if limit is None else _first(found, limit))
     given = FragmentInput(columns, [], parts)
     is_late = given.row_count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)
     return given if is_late and columns else FragmentInput(columns, [read_all(parts)])
 
 
-def _first(parts: Sequence[BlockRows], count: int) -> Iterator[BlockRows]:
-    for part in parts:
-        if count > 0:
-            yield part if part.row_count <= count else part.only(np.arange(count))
-        count -= part.row_count
+def _first(parts: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:
+    for part in parts if count > 0 else ():
+        yield part if part.row_count <= count else part.only(np.arange(count))
+        if (count := count - part.row_count) <= 0:
+            return
+
+
+def _counted(scan: Scan, count: int) -> list[pa.RecordBatch]:
+    """So many rows of a scan that has no columns but those of its matches."""
+    rows = min(count, limits.SEGMENT_BLOCK_ROWS)
+    batch = as_scanned(batch_of(pa.schema([]), [], rows), scan.columns, [None] * len(scan.columns))
+    return [batch.slice(0, min(rows, count - start)) for start in range(0, count, limits.SEGMENT_BLOCK_ROWS)]
 
 
 def _searched(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit: int | None) -> list[pa.RecordBatch]:

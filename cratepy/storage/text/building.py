@@ -105,7 +105,7 @@ def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: 
         raise TextIndexFailed(f"{segment.rows} rows became index segments of {found}")
     return TextMeta(
         rows=segment.rows,
-        tie_base=_tie_base(index, segment.rows),
+        tie_base=-1,
         fields=tuple(FieldMeta(field.source, field.analyzer) for field in fields),
         schema=json.dumps(meta["schema"]).encode(),
         settings=json.dumps(meta["index_settings"]).encode(),
@@ -132,14 +132,6 @@ def _add_rows(writer: Any, sources: Sequence[str], columns: Sequence[Sequence[Va
             elif value is not None:
                 document.add_pre_tokenized_text(source, value)
         add(document)
-
-
-def _tie_base(index: Any, rows: int) -> int:
-    """Of the first row; -1 if the numbers are not consecutive."""
-    index.reload()
-    searcher = index.searcher()
-    first, last = searcher.fast_field_values(TIE_FIELD, [tantivy.DocAddress(0, 0), tantivy.DocAddress(0, rows - 1)])
-    return int(first) if last - first == rows - 1 and first >= 0 else -1
 
 
 def _write(files: FileSystem, path: Path, parts: Iterable[bytes]) -> FileEntry:

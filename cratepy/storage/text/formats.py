@@ -28,7 +28,7 @@ META: Final = "text.meta"
 #: The files of a tantivy segment; ``text.<extension>`` in ours.
 EXTENSIONS: Final = ("idx", "pos", "term", "store", "fast", "fieldnorm")
 PREFIX: Final = "text."
-#: A field tantivy fills with consecutive numbers from a random one on: row = value - ``tie_base``.
+#: A field tantivy fills with consecutive numbers from a random one on, which may be negative.
 TIE_FIELD: Final = "tie"
 
 _MAGIC: Final = b"CRPYTEXT"
@@ -48,6 +48,7 @@ class FieldMeta(msgspec.Struct, frozen=True, array_like=True):
 
 class TextMeta(msgspec.Struct, frozen=True, array_like=True):
     rows: int
+    #: Earlier versions noted the first number of ``TIE_FIELD`` here, and do without it if this is -1.
     tie_base: int
     #: In the order of their numbers in the index, after ``TIE_FIELD``.
     fields: tuple[FieldMeta, ...]

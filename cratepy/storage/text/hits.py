@@ -33,10 +33,14 @@ class Hits:
 BestHit = tuple[float, int, int]
 
 
+def hit_count(group: SearchableGroup, query: Any) -> int:
+    """Dead rows count unless the group honours deletes. A hundredth of the time of listing them."""
+    return int(group.searcher.search(query, limit=1).count)
+
+
 def matching_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any) -> dict[int, np.ndarray]:
     """Live rows that match, per segment ordinal; segments without any are left out."""
-    searcher = group.searcher
-    count = int(searcher.search(query, limit=1).count)
+    count = hit_count(group, query)
     if not count:
         return {}
     documents = group.documents
@@ -62,9 +66,29 @@ def matching_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query
     return found
 
 
+def rows_within(
+    group: SearchableGroup, query: Any, ordinal: int, start: int, end: int, *, is_common: bool
+) -> np.ndarray:
+    """Those of a run of a segment's rows that match, counted from its start; dead ones may be among them. The group has tie bases.
+
+    ``is_common``: most rows match, so the others are asked for.
+    """
+    place = group.ordinals.index(ordinal)
+    first = group.tie_bases[place] + start
+    run = tantivy.Query.range_query(group.schema, TIE_FIELD, tantivy.FieldType.Integer, first, first + end - start - 1)
+    wanted = tantivy.Query.boolean_query(
+        [(tantivy.Occur.Must, run), (tantivy.Occur.MustNot if is_common else tantivy.Occur.Must, query)]
+    )
+    if group.has_distinct_ties:
+        found = _ties(group, wanted, end - start) - first
+    else:
+        found = _rows(group, wanted, max(1, hit_count(group, wanted))).get(ordinal, np.empty(0, np.int64)) - start
+    return np.delete(np.arange(end - start), found) if is_common else found
+
+
 def scored_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any) -> dict[int, Hits]:
     """As :func:`matching_rows`, with scores."""
-    count = int(group.searcher.search(query, limit=1).count)
+    count = hit_count(group, query)
     if not count:
         return {}
     hits = group.searcher.search(query, limit=count, count=False).hits
@@ -100,14 +124,8 @@ def best_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: An
 
 def _rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarray]:
     """Rows of all hits, dead ones too if the group does not know them."""
-    if group.tie_bases[0] >= 0:
-        keys = [
-            hit[0]
-            for hit in group.searcher.search(
-                query, limit=count, count=False, order_by_field=TIE_FIELD, order=_ASCENDING
-            ).hits
-        ]
-        values: np.ndarray = np.array(keys, dtype=np.int64)
+    if group.has_distinct_ties:
+        values = _ties(group, query, count)
         found: dict[int, np.ndarray] = {}
         for base, rows, ordinal in zip(group.tie_bases, group.rows, group.ordinals, strict=True):
             first, end = int(values.searchsorted(base)), int(values.searchsorted(base + rows))
@@ -122,6 +140,12 @@ def _rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarra
         if len(here):
             found[ordinal] = np.sort(here)
     return found
+
+
+def _ties(group: SearchableGroup, query: Any, limit: int) -> np.ndarray:
+    """Ascending."""
+    hits = group.searcher.search(query, limit=limit, count=False, order_by_field=TIE_FIELD, order=_ASCENDING).hits
+    return np.array([hit[0] for hit in hits], dtype=np.int64)
 
 
 def _places(group: SearchableGroup, hits: Sequence[tuple[Any, Any]]) -> tuple[np.ndarray, np.ndarray]:

@@ -20,6 +20,7 @@ from cratepy.storage.operations import SearchRequest
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.gathering import Gatherer
 from cratepy.storage.text.hits import BestHit, Hits, best_rows, matching_rows, scored_rows
+from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, Built, QueryMaker
 from cratepy.storage.text.usual import SCORE
 from cratepy.storage.text.view import SearchableGroup, TextView
@@ -39,6 +40,11 @@ def search_segments(view: TextView, makers: Makers, request: SearchRequest, layo
         batch = search.best(request.limit)
         return [] if batch is None else [batch]
     return search.all()
+
+
+def find_matches(view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> Matches:
+    """Of the required queries."""
+    return _Search(view, makers, request, layout).matches()
 
 
 def best_values(view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> list[tuple[Any, ...]]:
@@ -171,6 +177,12 @@ class _Search:
         return flags.tolist()
 
     # --- all rows ----------------------------------------------------------------------------------------------------
+
+    def matches(self) -> Matches:
+        found = Matches(self._segments)
+        for part in self._groups:
+            found.add(part.group, part.ordinals, self._required(part)[0])
+        return found
 
     def all(self) -> list[pa.RecordBatch]:
         request = self._request

@@ -29,9 +29,10 @@ from cratepy.storage.text.building import build_text_index
 from cratepy.storage.text.failures import TextIndexFailed, contained, translated
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.formats import META, FieldMeta, decode_meta
+from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import UNKNOWN_COST
 from cratepy.storage.text.scratch import remove_left_overs
-from cratepy.storage.text.searching import Makers, best_values, query_makers, search_segments
+from cratepy.storage.text.searching import Makers, best_values, find_matches, query_makers, search_segments
 from cratepy.storage.text.usual import Damaged, ShortSearch, usual_hits, usual_query, usual_values
 from cratepy.storage.text.view import TextView, ViewMaker, has_text_index
 
@@ -113,6 +114,12 @@ class ShardText:
         view = self._view_of(segments)
         with contained("the search failed"):
             return search_segments(view, self._makers(view, layout), request, layout)
+
+    def matches(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> Matches:
+        """Raises what ``search`` raises."""
+        view = self._view_of(segments)
+        with contained("the search failed"):
+            return find_matches(view, self._makers(view, layout), request, layout)
 
     def best(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> list[tuple[Any, ...]]:
         """Raises what ``search`` raises."""

@@ -36,6 +36,7 @@ from cratepy.storage.text.formats import (
     EXTENSIONS,
     META,
     PREFIX,
+    TIE_FIELD,
     FieldMeta,
     TextMeta,
     ViewSegment,
@@ -58,8 +59,10 @@ class SearchableGroup:
     fields: dict[str, FieldMeta]
     #: Ordinals of the segments in the state.
     ordinals: tuple[int, ...]
-    #: Of each segment, -1 if not known.
+    #: Of each segment the first of its numbers in ``TIE_FIELD``; none if those of any are not consecutive.
     tie_bases: tuple[int, ...]
+    #: Whether a number says which segment it is of: they begin at random.
+    has_distinct_ties: bool
     rows: tuple[int, ...]
     #: Whether dead rows are never found. If not, whoever searches drops them.
     honours_deletes: bool
@@ -179,25 +182,32 @@ def _group(
     *,
     honours_deletes: bool,
 ) -> SearchableGroup:
+    rows = tuple(segments[ordinal].segment.rows for ordinal in metas)
+    tie_bases = _tie_bases(searcher, rows)
     return SearchableGroup(
         searcher=searcher,
         schema=schema,
         fields={field.source: field for field in widest.fields},
         ordinals=tuple(metas),
-        tie_bases=_distinct([(meta.tie_base, meta.rows) for meta in metas.values()]),
-        rows=tuple(segments[ordinal].segment.rows for ordinal in metas),
+        tie_bases=tie_bases,
+        has_distinct_ties=_are_distinct(tie_bases, rows),
+        rows=rows,
         honours_deletes=honours_deletes,
         documents=int(searcher.num_docs),
     )
 
 
-def _distinct(bases: Sequence[tuple[int, int]]) -> tuple[int, ...]:
-    """The tie bases, or all -1: two segments share numbers, or one has none of its own."""
-    ordered = sorted(bases)
-    is_distinct = all(base + rows <= after for (base, rows), (after, _) in itertools.pairwise(ordered))
-    if ordered[0][0] < 0 or not is_distinct:
-        return (-1,) * len(bases)
-    return tuple(base for base, _ in bases)
+def _tie_bases(searcher: Any, rows: Sequence[int]) -> tuple[int, ...]:
+    ends = [tantivy.DocAddress(place, row) for place, count in enumerate(rows) for row in (0, count - 1)]
+    with contained("the index cannot be read"):
+        values = searcher.fast_field_values(TIE_FIELD, ends)
+    bases, lasts = tuple(values[::2]), values[1::2]
+    return bases if all(base + count - 1 == last for base, count, last in zip(bases, rows, lasts, strict=True)) else ()
+
+
+def _are_distinct(bases: Sequence[int], rows: Sequence[int]) -> bool:
+    ordered = sorted(zip(bases, rows, strict=False))
+    return bool(bases) and all(base + count <= after for (base, count), (after, _) in itertools.pairwise(ordered))
 
 
 class _Room:

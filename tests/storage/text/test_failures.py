@@ -235,13 +235,13 @@ def test_a_segment_merged_away_while_another_is_built_does_not_fail_the_copy(
 
 
 def test_numbers_that_two_segments_share_are_not_used(tmp_path: Path) -> None:
-    assert view._distinct([(10, 5), (20, 5), (15, 5)]) == (10, 20, 15)
-    assert view._distinct([(10, 6), (15, 5)]) == (-1, -1)
-    assert view._distinct([(-1, 6), (15, 5)]) == (-1, -1)
+    assert view._are_distinct((10, -20, 15), (5, 5, 5))
+    assert not view._are_distinct((10, 15), (6, 5))
+    assert not view._are_distinct((), (6, 5))
     shard = several_segments(tmp_path)
     expected = found(shard, match("y"))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(view, "_distinct", lambda bases: (-1,) * len(bases))
+        patch.setattr(view, "_tie_bases", lambda _searcher, _rows: ())
         shard.write(insert({"new": (1, "other")}))
         shard.refresh()
         assert found(shard, match("y")) == expected

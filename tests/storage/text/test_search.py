@@ -417,3 +417,26 @@ def test_texts_too_long_for_a_term_are_found_by_their_beginning(tmp_path: Path) 
     assert found(shard, PrefixQuery(source="c3", prefix="ab x")) == ["a", "b"]
     assert found(shard, TermsQuery(source="c3", values=(long[:16_150],))) == []
     assert found(shard, MatchQuery(sources=(IndexedSource("c3"),), text=long + "y")) == ["b"]
+
+
+@pytest.mark.parametrize("hits_min", [0, 2_048], ids=["block by block", "at once"])
+@pytest.mark.parametrize("are_distinct", [True, False], ids=["distinct ties", "ties that overlap"])
+def test_matches_are_the_rows_of_a_search(tmp_path, monkeypatch, hits_min, are_distinct):
+    monkeypatch.setattr("cratepy.storage.text.matches._BLOCK_HITS_MIN", hits_min)
+    if not are_distinct:
+        monkeypatch.setattr("cratepy.storage.text.view._are_distinct", lambda *_: False)
+    shard, chance = open_shard(tmp_path / "s", definition=fulltext()), random.Random(4)
+    for part in range(6):
+        shard.write(insert({f"{part}/{n}": (n, " ".join(chance.choices("aaaabc", k=3))) for n in range(40)}))
+        shard.refresh()
+    shard.write(delete(*(f"{part}/{n}" for part in range(6) for n in range(0, 40, 3))))
+    shard.refresh()
+    for word in "abz":
+        matches = shard.matches(SearchRequest(queries=(match(word),), required=1, sources=()))
+        wanted = found(shard, match(word))
+        # What is written after the search is not among its rows.
+        shard.write(insert({f"later {word}": (0, "a b")}))
+        shard.refresh()
+        blocks = shard.blocks_of(matches, ())
+        assert [one for block in blocks for one in block.column("_id", matches.places(block)).to_pylist()] == wanted
+        assert matches.count == len(wanted)

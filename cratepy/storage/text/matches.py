@@ -1,0 +1,69 @@
+"""The rows of a shard that a search finds, without scores and columns: how many they are, and where they are in a block.
+
+The index counts at some nanoseconds a hit and lists at some hundred. So many hits are listed block by block, for those blocks that somebody wants.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+from cratepy.storage.merging import LiveSegment
+from cratepy.storage.text.failures import contained
+from cratepy.storage.text.hits import hit_count, matching_rows, rows_within
+from cratepy.storage.text.queries import EVERYTHING, NOTHING, Built
+from cratepy.storage.text.view import SearchableGroup
+
+if TYPE_CHECKING:
+    from cratepy.storage.scanning import LiveBlock
+
+#: With fewer hits for a block on average, asking for each block by itself costs more than the hits do.
+_BLOCK_HITS_MIN: Final = 2_048
+_NO_ROWS: Final[np.ndarray] = np.empty(0, np.int64)
+
+
+class Matches:
+    """As of the refresh that left these segments. For any thread."""
+
+    def __init__(self, segments: Sequence[LiveSegment]) -> None:
+        self.segments = segments
+        #: Live rows that match.
+        self.count = 0
+        self._ordinals = {id(live): ordinal for ordinal, live in enumerate(segments)}
+        self._listed: dict[int, np.ndarray] = {}
+        #: By ordinal the segments whose hits are not listed: their group, its query, and whether most rows match.
+        self._unlisted: dict[int, tuple[SearchableGroup, Built, bool]] = {}
+        self._whole: set[int] = set()
+
+    def add(self, group: SearchableGroup | None, ordinals: Sequence[int], query: Built) -> None:
+        """Search some of the segments; ``group`` is None for those without an index."""
+        if query is NOTHING:
+            return
+        if query is EVERYTHING or group is None:
+            self._whole.update(ordinals)
+            self.count += sum(self.segments[ordinal].live_count for ordinal in ordinals)
+            return
+        blocks = sum(len(self.segments[ordinal].segment.blocks) for ordinal in ordinals)
+        count = hit_count(group, query) if group.honours_deletes and group.tie_bases else 0
+        if count >= _BLOCK_HITS_MIN * blocks:
+            self._unlisted |= dict.fromkeys(ordinals, (group, query, 2 * count > group.documents))
+        else:
+            listed = matching_rows(group, self.segments, query)
+            self._listed |= listed
+            count = sum(map(len, listed.values()))
+        self.count += count
+
+    def places(self, block: LiveBlock) -> np.ndarray | None:
+        """Ascending; None: all live rows. Raises TextIndexFailed."""
+        ordinal = self._ordinals[id(block.live)]
+        if ordinal in self._whole:
+            return None
+        start, end = block.live.segment.starts[block.index : block.index + 2]
+        if ordinal in self._unlisted:
+            group, query, is_common = self._unlisted[ordinal]
+            with contained("the search failed"):
+                return block.live_places(rows_within(group, query, ordinal, start, end, is_common=is_common))
+        rows = self._listed.get(ordinal, _NO_ROWS)
+        return block.live_places(rows[rows.searchsorted(start) : rows.searchsorted(end)] - start)
