@@ -26,7 +26,7 @@ QUERIES = {
     "join": "SELECT count(*), sum(b.value) FROM events a JOIN events b USING (visitor) WHERE a.value < 1",
     "hours of a time zone": "SELECT date_format('%Y-%m-%d %H', 'Europe/Berlin', ts), count(*) FROM events GROUP BY 1",
 }
-#: Runs before the measured ones: indexes of columns are built by and by.
+#: Runs before the measured ones: indexes of columns are built meanwhile.
 WARMING = {"equality": 50}
 
 

@@ -22,6 +22,7 @@ from cratepy.model import compute as pc
 from cratepy.records import dataclass
 
 _PATTERNS_CACHED: Final = 256
+_BLANK: Final = ord(" ")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _KNOWN_ESCAPES: Final = re.compile(r"[dDwWsSbBAntrfx]|[ -/:-@\[-`{-~]")
 _CLASS: Final = re.compile(r"\[\^?\]?[^\]]*\]")
@@ -54,7 +55,9 @@ class _Pattern:
     may_idle: bool
 
     def odd_rows(self, texts: pa.Array) -> np.ndarray:
-        if not self.odd_characters:
+        data = np.frombuffer(texts.buffers()[2] or b"", np.int8)
+        # As signed bytes, all but printable ASCII are below the blank.
+        if not self.odd_characters or data.min(initial=_BLANK) >= _BLANK:
             return np.zeros(len(texts), bool)
         return flags(pc.match_substring_regex(texts, f"[{self.odd_characters}]"))
 

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import math
+import threading
+import time
 
 import pytest
+import trio
 
 from cratepy import limits
+from cratepy.execution.cpu import Workers
 from cratepy.execution.rows.constant_rows import constant_row
 from cratepy.execution.running import is_short, rows_touched
 from cratepy.model.expressions import Call, Literal, Parameter
@@ -59,3 +63,29 @@ def test_constants_are_what_a_column_of_their_type_gives_back() -> None:
     assert row == (0.10000000149011612, 7.0, None, True, [1, None], 2**31 - 1)
     assert row is not None
     assert [type(value) for value in row[:2]] == [float, float]
+
+
+def test_work_on_many_items_lets_others_compute_between_two_and_ends_when_cancelled():
+    trio.run(work_on_many_items)
+
+
+async def work_on_many_items():
+    workers, done = Workers(compute_threads=1), []
+    has_begun = threading.Event()
+
+    def slowly(item):
+        has_begun.set()
+        time.sleep(0.005)
+        done.append(item)
+        return -item
+
+    assert await workers.each(slowly, range(3)) == [0, -1, -2]
+    has_begun.clear()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(workers.each, slowly, range(100_000))
+        await trio.to_thread.run_sync(has_begun.wait)
+        await workers.compute(done.append, "other")
+        nursery.cancel_scope.cancel()
+    before = await workers.compute(len, done)
+    await trio.sleep(0.05)
+    assert len(done) == before < 100_000

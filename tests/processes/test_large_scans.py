@@ -414,3 +414,12 @@ def test_matches_are_counted_and_read_late_with_the_same_answers(session, duck, 
 @pytest.mark.usefixtures("lines")
 def test_of_the_newest_matches_only_the_winners_are_read(session):
     assert figure(session, "SELECT * FROM lines WHERE MATCH(line, 'error') ORDER BY n DESC LIMIT 5", "read") == 5
+
+
+def test_a_distinct_count_beside_other_aggregates_is_spread_over_the_nodes(spread):
+    sql = "SELECT count(DISTINCT tie), count(*), max(t0) FROM spread"
+    assert spread.execute(sql).fetchall()[0][:2] == (2, 240_000)
+    assert figure(spread, sql, "sent") < 10_000
+    mixed = "SELECT tie, sum(DISTINCT n % 5), count(DISTINCT n % 5), avg(n), count(*) FILTER (WHERE n < 4) FROM spread GROUP BY 1"
+    assert sorted(spread.execute(mixed)) == [(0, 10, 5, 120_001, 1), (1, 10, 5, 120_000, 2)]
+    assert spread.execute(f"{sql} WHERE n + 1 < 0").fetchall() == [(0, 0, None)]

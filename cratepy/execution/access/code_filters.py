@@ -73,9 +73,9 @@ async def keep_passing(number: int, tests: Sequence[Test], steps: EarlySteps) ->
                 flags = more if flags is None else np.logical_and(flags, more, out=flags)
         return parts[place] if flags is None else parts[place].only(flags.nonzero()[0])
 
-    if not steps.pays(await steps.each(passing, tried(range(len(parts)))), tried(parts)):
+    if not steps.pays(await steps.workers.each(passing, tried(range(len(parts)))), tried(parts)):
         return False
-    steps.keep(number, await steps.each(passing, range(len(parts))))
+    steps.keep(number, await steps.workers.each(passing, range(len(parts))))
     return True
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from collections.abc import Sequence
+from typing import Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -40,7 +40,7 @@ _T = TypeVar("_T")
 _SHARE_MAX: Final = 0.3
 #: Blocks that are tried to see what share is left.
 _TRIED: Final = 3
-#: Blocks that a worker thread takes in one go: other statements wait for it.
+#: Blocks of which the picked rows are read into one batch.
 _BLOCKS_AT_ONCE: Final = 16
 #: Batches with fewer rows on average are put together: the engine takes as long for a batch as for some thousand rows.
 _SHORT_BATCH_ROWS: Final = 8_192
@@ -72,8 +72,9 @@ class EarlySteps:
         return [part for part in self.inputs[number].unread if isinstance(part, UnsearchedRows)]
 
     async def searched(self, parts: Sequence[BlockRows | UnsearchedRows]) -> list[BlockRows]:
-        """Those that have rows. One by one: a search holds its thread for milliseconds."""
-        found = [await self.workers.compute(p.searched) if isinstance(p, UnsearchedRows) else p for p in parts]
+        """Those that have rows."""
+        found = [part for part in parts if isinstance(part, BlockRows)]
+        found += await self.workers.each(UnsearchedRows.searched, [p for p in parts if isinstance(p, UnsearchedRows)])
         return [part for part in found if part.row_count]
 
     def takes(self, path: AccessPath, leaf: ExchangeInput) -> bool:
@@ -103,7 +104,7 @@ class EarlySteps:
             if parts and given.row_count <= CELL_ROWS_MAX and not self.is_forced:
                 given = FragmentInput(given.columns, [await self.workers.compute(read_all, parts)])
             elif any(part.places is not None for part in parts) and (size := unread_bytes(given)) <= room:
-                given, room = FragmentInput(given.columns, [await self._in_runs(_read_together, parts)]), room - size
+                given, room = FragmentInput(given.columns, [await self._read(parts)]), room - size
             found.append(given)
         return found
 
@@ -143,16 +144,9 @@ class EarlySteps:
             return None
         return batches[0].column(1) if len(batches) == 1 else await self.workers.compute(_in_order, batches)
 
-    async def each(self, function: Callable[[Any], _T], parts: Sequence[Any]) -> list[_T]:
-        """The function of each part, on a worker thread."""
-        return await self._in_runs(lambda some: list(map(function, some)), parts)
-
-    async def _in_runs(self, function: Callable[[Sequence[Any]], list[_T]], parts: Sequence[Any]) -> list[_T]:
-        """One run after the other: threads that hand the interpreter's lock to each other for every block are no faster."""
-        found: list[_T] = []
-        for start in range(0, len(parts), _BLOCKS_AT_ONCE):
-            found += await self.workers.compute(function, parts[start : start + _BLOCKS_AT_ONCE])
-        return found
+    async def _read(self, parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+        runs = [parts[start : start + _BLOCKS_AT_ONCE] for start in range(0, len(parts), _BLOCKS_AT_ONCE)]
+        return [*itertools.chain(*await self.workers.each(_read_together, runs))]
 
 
 def tried(parts: Sequence[_T]) -> Sequence[_T]:

@@ -100,7 +100,7 @@ async def _contenders(
         winners, rest = winners + await steps.searched(rest[:at_once]), rest[at_once:]
         winners = winners and list(await _chosen(step, winners, steps))
         if row_count(winners) == count:
-            values = await steps.each(
+            values = await steps.workers.each(
                 lambda part: from_arrow(part.column(part.source_of(column.id)), column.type), winners
             )
             last = max(rank(value, key) for of_block in values for value in of_block)

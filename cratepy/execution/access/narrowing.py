@@ -97,7 +97,9 @@ class _Narrowing:
         match relation:
             case Project(Aggregation(keys=()) as total, items) if len(items) >= _MANY_EXPRESSIONS:
                 if is_open(AccessPath.FEW_ROWS, self._context.settings) and (row := await self._steps.rows(total)):
-                    return Project(self._steps.leaf(FragmentInput(output_columns(total), [row])), items)
+                    relation = Project(self._steps.leaf(FragmentInput(output_columns(total), [row])), items)
+                    if answer := await self._steps.rows(relation):
+                        return self._steps.leaf(FragmentInput(output_columns(relation), [answer]))
         return relation
 
     async def numbered(self, relation: Relation, inputs: Iterator[FragmentInput], *, is_cut: bool = False) -> Relation:

@@ -61,6 +61,7 @@ from cratepy.sql.plan.exchanges import narrow_exchanges
 from cratepy.sql.plan.fragments import Fragment, Workshop, grown, is_partitionable, merged_shards
 from cratepy.sql.plan.joining import distribute_join
 from cratepy.sql.plan.known_sizes import with_known_sizes
+from cratepy.sql.plan.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.placement import shard_sources, system_nodes
 from cratepy.sql.plan.rules.limits import rows_wanted
@@ -87,6 +88,7 @@ def plan_query(
         shop = Workshop(
             state=state, handler_id=handler_id, estimates=estimates, new_id=new_id, primaries_only=primaries_only
         )
+        relation = split_mixed_distinct(relation, estimates, new_id, is_alone=len(state.nodes) == 1)
         relation = with_known_sizes(group_early(relation, estimates, new_id), estimates)
         last = shop.at_handler(distribute(relation, shop))
         shop.close(replace(last, relation=with_output(last.relation, wanted)), None)

@@ -80,7 +80,7 @@ def rows_within(
         [(tantivy.Occur.Must, run), (tantivy.Occur.MustNot if is_common else tantivy.Occur.Must, query)]
     )
     if group.has_distinct_ties:
-        found = _ties(group, wanted, end - start) - first
+        found: np.ndarray = _ties(group, wanted, end - start) - first
     else:
         found = _rows(group, wanted, max(1, hit_count(group, wanted))).get(ordinal, np.empty(0, np.int64)) - start
     return np.delete(np.arange(end - start), found) if is_common else found
