@@ -19,8 +19,9 @@ from demo.processes import Cluster, Node, SqlError, polls
 GRACE_S = 0.1
 #: … and then their CPU time over this window …
 WINDOW_S = 0.5
-#: … must stay below this (three idle nodes, their checks and our own polling).
-CPU_S_MAX = 0.15
+#: … must stay below this. Three idle nodes take 0.03 s, and up to 0.2 s more if they give back the statement's memory just then;
+#: one thread that goes on takes the whole window.
+CPU_S_MAX = 0.35
 
 KINDS = {
     "scan": "SELECT count(*) AS {m} FROM big a, generate_series(1, 100000) AS g(n) WHERE a.t || g.n::text LIKE '%zz%z'",

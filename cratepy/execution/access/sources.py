@@ -37,6 +37,7 @@ from cratepy.model.plan import Phase, StatementContext
 from cratepy.model.relations import (
     NEAREST,
     ExchangeInput,
+    OutputColumn,
     Relation,
     Scan,
     ScanColumn,
@@ -50,6 +51,7 @@ from cratepy.records import dataclass
 if TYPE_CHECKING:
     from cratepy.execution.access.searchable_copies import SearchableCopies
     from cratepy.execution.system.tables import SystemTables
+    from cratepy.storage.operations import SearchRequest
     from cratepy.storage.shard import Shard
 
 Leaf = Scan | SystemScan | ExchangeInput
@@ -135,22 +137,33 @@ def _scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSou
     shards, columns = list(local_shards(scan, phase, sources)), output_columns(scan)
     # With a filter the engine has to see rows before it can tell how many are enough.
     limit = scan.limit if scan.filter is None else None
-    found: Iterable[BlockRows]
     if reader.matched is not None:
-        matches = [shard.matches(reader.matched) for shard in shards]
-        count = sum(one.count for one in matches)
-        if not reader.matched.sources:
-            return FragmentInput(columns, [_counted(scan, count if limit is None else min(count, limit))])
-        unsearched = [
-            part for pair in zip(shards, matches, strict=True) for part in unsearched_rows(scan, *pair, ranges)
-        ]
-        if limit is None and (count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)):
-            return FragmentInput(columns, [], unsearched, is_streamed=True)
-        found = (part for part in map(UnsearchedRows.searched, unsearched) if part.row_count)
-    elif all(map(reader.is_plain, shards)):
-        found = block_rows(scan, shards, ranges, context)
-    else:
+        return _matched(scan, reader.matched, shards, limit, context)
+    if not all(map(reader.is_plain, shards)):
         return FragmentInput(columns, [_searched(scan, reader, shards, limit)])
+    return _as_input(columns, block_rows(scan, shards, ranges, context), limit, context)
+
+
+def _matched(
+    scan: Scan, request: SearchRequest, shards: Sequence[Shard], limit: int | None, context: StatementContext
+) -> FragmentInput:
+    """The rows that text indexes find; of many nothing is known yet but their blocks."""
+    matches, columns = [shard.matches(request) for shard in shards], output_columns(scan)
+    count = sum(one.count for one in matches)
+    if not request.sources:
+        return FragmentInput(columns, [_counted(scan, count if limit is None else min(count, limit))])
+    parts = [
+        part for pair in zip(shards, matches, strict=True) for part in unsearched_rows(scan, *pair, request.ranges)
+    ]
+    if limit is None and (count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)):
+        return FragmentInput(columns, [], parts, is_streamed=True)
+    return _as_input(columns, (part for part in map(UnsearchedRows.searched, parts) if part.row_count), limit, context)
+
+
+def _as_input(
+    columns: tuple[OutputColumn, ...], found: Iterable[BlockRows], limit: int | None, context: StatementContext
+) -> FragmentInput:
+    """Few rows are read at once."""
     parts = list(found if limit is None else _first(found, limit))
     given = FragmentInput(columns, [], parts)
     is_late = given.row_count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)

@@ -310,7 +310,7 @@ class Engine:
             inputs,
             way,
             threads=self._partitions,
-            batch_rows_max=guard.batch_rows if text.kernels or guard.batch_rows < BATCH_ROWS else LONG_BATCH_ROWS,
+            batch_rows_max=guard.batch_rows or (BATCH_ROWS if text.has_heavy_kernels else LONG_BATCH_ROWS),
             memory_bytes=memory_bytes,
             has_own_pool=memory_bytes < self._memory_bytes,
         )

@@ -102,6 +102,8 @@ class Text:
     memory_bytes: int = limits.ENGINE_MEMORY_BYTES
     parameters: dict[str, Any] = field(default_factory=dict)
     kernels: list[ScalarUDF] = field(default_factory=list)
+    #: Whether a kernel takes so much time or memory for a row that batches should be short.
+    has_heavy_kernels: bool = False
     window_functions: list[WindowUDF] = field(default_factory=list)
     #: What the constants take that were computed for the fragment.
     constant_bytes: int = 0
@@ -149,8 +151,10 @@ class Text:
         result: Any,
         *,
         is_volatile: bool = False,
+        is_light: bool = False,
     ) -> str:
-        """The name of a kernel; equal keys share one."""
+        """The name of a kernel; equal keys share one. ``is_light``: it takes nanoseconds for a row, unless its result is of varying size."""
+        self.has_heavy_kernels |= not (is_light and pa.types.is_primitive(result))
         name = self._known_kernels.get(key)
         if name is None:
             name = f"k{len(self.kernels) + 1}"
@@ -274,6 +278,8 @@ def _cast(expression: Cast, text: Text) -> str:
     if native is not None:
         return native
 
+    fast = cast_kernel(source, target, is_implicit=expression.is_implicit and not expression.is_try)
+
     def convert_value(value: Any) -> Any:
         return convert(value, source, target, is_implicit=expression.is_implicit)
 
@@ -281,11 +287,10 @@ def _cast(expression: Cast, text: Text) -> str:
         compute = (lambda value: tried(value, source, target)) if expression.is_try else convert_value
         slow = row_kernel(cast_name(source, target), compute, (source,), target, text.notes, takes_null=False)
         slow = once_for_equal_rows(slow) if target.element is None else slow
-        fast = cast_kernel(source, target, is_implicit=expression.is_implicit and not expression.is_try)
         return slow if fast is None else fallback_kernel(fast, slow, target)
 
     key = ("cast", source, target, expression.is_try, expression.is_implicit)
-    name = text.kernel(key, make, arrow_types((source,)), arrow_type(target))
+    name = text.kernel(key, make, arrow_types((source,)), arrow_type(target), is_light=fast is not None)
     return f"{name}({argument})"
 
 
@@ -486,11 +491,11 @@ def _waited(expression: Call, text: Text) -> str:
 
 def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, arguments: list[str], text: Text) -> str:
     declaration = declaration_of(name)
+    fast = declaration.arrow(types, result) if declaration.arrow is not None else None
 
     def make() -> Callable[..., Any]:
         if name.startswith(USER_FUNCTION):
             return user_kernel(planned_function(name), text.notes)
-        fast = declaration.arrow(types, result) if declaration.arrow is not None else None
         compute = row_function(name, types, result)
         if declaration.takes_context:
             bound = compute
@@ -508,8 +513,11 @@ def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, argum
         return fallback_kernel(fast, shortened(slow), result)
 
     is_changing = not declaration.is_deterministic and not declaration.takes_context
+    is_light = fast is not None and not declaration.is_costly
     inputs = arrow_types(types) if types else [pa.float64()]
-    kernel_name = text.kernel((name, types, result), make, inputs, arrow_type(result), is_volatile=is_changing)
+    kernel_name = text.kernel(
+        (name, types, result), make, inputs, arrow_type(result), is_volatile=is_changing, is_light=is_light
+    )
     return f"{kernel_name}({', '.join(arguments) if types else _ROW_COUNTER})"
 
 

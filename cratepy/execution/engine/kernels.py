@@ -204,7 +204,7 @@ def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any], result: 
     wanted = arrow_type(result)
 
     def kernel(*arrays: Any) -> Any:
-        found = fast(*arrays)
+        found = fast(*arrays) if len(arrays[0]) else None
         if found is None:
             return slow(*arrays)
         values = found.values if isinstance(found, Partly) else found

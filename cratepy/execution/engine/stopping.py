@@ -73,11 +73,13 @@ class JoinGuard:
     def __init__(self, relation: Relation, input_rows: Sequence[int], text: Text) -> None:
         self._text = text
         self._input_rows = input_rows
-        self.batch_rows = _BATCH_ROWS
-        for join in _loops(relation):
+        loops = _loops(relation)
+        #: At most; None: any number.
+        self.batch_rows = _BATCH_ROWS if loops else None
+        for join in loops:
             wanted = self._wanted_batch_rows(join)
             if wanted >= _BATCH_ROWS_MIN:
-                self.batch_rows = min(self.batch_rows, wanted)
+                self.batch_rows = min(self.batch_rows or wanted, wanted)
 
     def _wanted_batch_rows(self, join: Join) -> int:
         smaller = min(self.rows_max(join.left), self.rows_max(join.right))
@@ -106,7 +108,9 @@ class JoinGuard:
 
     def _check(self, *columns: OutputColumn) -> str:
         types = [arrow_type(column.type) for column in columns]
-        name = self._text.kernel(("check", *map(str, types)), lambda: _always_true, types, pa.bool_(), is_volatile=True)
+        name = self._text.kernel(
+            ("check", *map(str, types)), lambda: _always_true, types, pa.bool_(), is_volatile=True, is_light=True
+        )
         return f"{name}({', '.join(f'c{column.id}' for column in columns)})"
 
     def rows_max(self, relation: Relation) -> float:
