@@ -81,6 +81,7 @@ def test_one_node_after_the_other(tmp_path):
             goes_on()
             for asked in cluster.nodes:
                 assert asked.sql("SELECT count(*) FROM wide a JOIN wide b USING (s)")["rows"] == [[120_000]]
+                assert len(asked.sql("SELECT s, _id, _seq_no FROM wide ORDER BY s LIMIT 2000")["rows"]) == 2_000
 
 
 def test_all_nodes_at_once_from_the_first_format(tmp_path):
