@@ -30,8 +30,7 @@ _CLASS: Final = re.compile(r"\[\^?\]?[^\]]*\]")
 _ODD_CLASS: Final = re.compile(r".\[|&&|--|~~|\|\||\0-.|[^\[^]-\0")
 #: Outside of classes: other groups than plain ones, possessive quantifiers, braces that are no count.
 _NOT_RE2: Final = re.compile(r"\(\?(?!:|i:)|[*+?}]\+|\{(?!\d+(,\d*)?\})")
-_INNERMOST_GROUP: Final = re.compile(r"\([^()]*\)")
-_REPEATED_GROUP: Final = re.compile(r"\)[*+{]")
+_LEADING_FLAGS: Final = re.compile(r"\(\?([ism]+)\)")
 _MAY_SKIP: Final = re.compile(r"[*^$]|(?<!\()\?|\{0|[(:|][|)]")
 _JAVA_GROUP: Final = re.compile(r"\$(\d)(?!\d)")
 #: The Turkish letters I, of which RE2 knows no other case.
@@ -66,32 +65,46 @@ class _Pattern:
 def _for_re2(pattern: str | None, *, ignores_case: bool = False) -> _Pattern | None:
     if pattern is None or len(pattern) > limits.REGEX_PATTERN_CHARS_MAX:
         return None
-    if pattern.startswith("(?i)"):
-        pattern, ignores_case = pattern.removeprefix("(?i)"), True
+    letters = {"i"} if ignores_case else set()
+    if leading := _LEADING_FLAGS.match(pattern):
+        pattern, letters = pattern[leading.end() :], letters.union(leading[1])
+    # In the bare pattern every class is one plain character, and every escape a NUL.
     escapes, unescaped = set(_ESCAPE.findall(pattern)), _ESCAPE.sub("\0", pattern)
     bare = _CLASS.sub("_", unescaped)
     if not all(map(_KNOWN_ESCAPES.fullmatch, escapes)) or _NOT_RE2.search(bare) or set(pattern) & set(_ODD_CASES):
         return None
     if any(_ODD_CLASS.search(one[:-1]) for one in _CLASS.findall(unescaped)):
         return None
-    source = f"(?i:{pattern})" if ignores_case else f"(?:{pattern})"
+    source = f"(?{''.join(sorted(letters))}:{pattern})"
+    unbounded = _ESCAPE.sub(lambda escape: "(?:)" if escape[1] in "bB" else escape[0], source)
     try:
         # RE2 first: it refuses at once what would repeat a million times.
-        pc.match_substring_regex(pa.array([""]), source)
-        ours = regex.compile(pattern, cache_pattern=False)
-        unbounded = _ESCAPE.sub(lambda escape: "(?:)" if escape[1] in "bB" else escape[0], pattern)
-        may_be_empty = regex.compile(unbounded, cache_pattern=False).search("") is not None
+        _, may_be_empty = (pc.match_substring_regex(pa.array([""]), one)[0].as_py() for one in (source, unbounded))
+        groups = regex.compile(pattern, cache_pattern=False).groups
     except (pa.ArrowInvalid, regex.error, RecursionError):
         return None
-    odd = r"\n" if "$" in bare else ""
-    odd += _BEYOND_ASCII if escapes & set("dDwWsSbB") else _ODD_CASES if "(?i:" in source else ""
-    outside = bare
-    while _INNERMOST_GROUP.search(outside):
-        outside = _INNERMOST_GROUP.sub("_", outside)
+    odd = r"\n" if "$" in bare or "m" in letters else ""
+    odd += _BEYOND_ASCII if escapes & set("dDwWsSbB") else _ODD_CASES if "i" in letters or "(?i:" in bare else ""
+    outside, repeated = _taken_apart(bare)
+    has_edges = bool(escapes & set("bBA"))
     inner = bare if "|" in outside else bare.removeprefix("^").removesuffix("$")
-    looks_around = bool(escapes & set("bBA") or set(inner) & set("^$")) or bare.startswith(("^*", "^?", "^{"))
-    may_idle = bool(_REPEATED_GROUP.search(bare) and (looks_around or _MAY_SKIP.search(bare)))
-    return _Pattern(source, ours.groups, odd, may_be_empty, looks_around, bare.startswith("^"), may_idle)
+    looks_around = has_edges or bool(set(inner) & set("^$")) or bare.startswith(("^*", "^?", "^{"))
+    may_idle = any(has_edges or _MAY_SKIP.search(group) for group in repeated)
+    return _Pattern(source, groups, odd, may_be_empty, looks_around, bare.startswith("^"), may_idle)
+
+
+def _taken_apart(bare: str) -> tuple[str, list[str]]:
+    """What stands outside of all groups, and the groups that are repeated."""
+    outside, repeated, starts = "", [], []
+    for place, character in enumerate(bare):
+        if character == "(":
+            starts.append(place)
+        elif not starts:
+            outside += character
+        elif character == ")":
+            start = starts.pop()
+            repeated += [bare[start : place + 1]] if bare.startswith(("*", "+", "{"), place + 1) else []
+    return outside, repeated
 
 
 def matching(*, ignores_case: bool) -> Callable[[Any, Any], Partly | None]:

@@ -96,6 +96,7 @@ class _Narrowing:
         relation = await self.narrowed(self.without_unused(relation, _used_columns(relation)))
         match relation:
             case Project(Aggregation(keys=()) as total, items) if len(items) >= _MANY_EXPRESSIONS:
+                # As a fragment of its own, the one row goes to Python.
                 if is_open(AccessPath.FEW_ROWS, self._context.settings) and (row := await self._steps.rows(total)):
                     relation = Project(self._steps.leaf(FragmentInput(output_columns(total), [row])), items)
                     if answer := await self._steps.rows(relation):

@@ -40,6 +40,7 @@ from cratepy.execution.engine.sessions import SessionKind, Sessions, Way, hash_f
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
 from cratepy.execution.engine.substitution import substituted
+from cratepy.functions.engine_casts import arrow_cast
 from cratepy.functions.evaluate import children, value_of
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, arrow_type, from_arrow
@@ -87,9 +88,11 @@ class _Fragment:
     #: The session may serve another fragment: the plan has all it needs.
     release: Callable[[], None]
 
-    def with_hash(self, ids: Sequence[int]) -> _Fragment:
+    def with_hash(self, keys: Sequence[OutputColumn]) -> _Fragment:
+        """The keys are cast: the hash tells an integer from a bigint, and the batches get their promised types only after it."""
         self.session.register_udf(hash_function())
-        sql = f"SELECT *, xxhash64({', '.join(f'c{one}' for one in ids)}) AS hash FROM ({self.sql}) AS hashed"
+        hashed = ", ".join(arrow_cast(f"c{key.id}", key.type) for key in keys)
+        sql = f"SELECT *, xxhash64({hashed}) AS hash FROM ({self.sql}) AS hashed"
         return replace(self, sql=sql, schema=self.schema.append(pa.field("hash", pa.int64())))
 
     def frame(self) -> Any:
@@ -170,7 +173,8 @@ class Engine:
 
         With ``tells_of_groups`` the stream raises GroupsExhausted instead of spilling them.
         """
-        notes = Notes()
+        notes, columns = Notes(), {column.id: column for column in output_columns(relation)}
+        hashed = [columns[key] for key in partitioning.keys] if partitioning and partitioning.by_engine else []
         ways = self._ways(relation, inputs, context)
         if tells_of_groups and not is_open(AccessPath.IN_MEMORY, context.settings):
             raise failures.GroupsExhausted
@@ -179,9 +183,7 @@ class Engine:
 
         def start() -> Any:
             fragment = self._prepared(relation, inputs, context, notes, ways[0])
-            return _typed_stream(
-                fragment.with_hash(partitioning.keys) if partitioning and partitioning.by_engine else fragment
-            )
+            return _typed_stream(fragment.with_hash(hashed) if hashed else fragment)
 
         def restart(error: BaseException) -> Callable[[], Any] | None:
             if (

@@ -218,7 +218,8 @@ def pattern_of(r, depth=0):
     for _ in range(r.randint(1, 3)):
         atom = f"{r.choice(['(', '(?:'])}{pattern_of(r, 1)})" if not depth and r.random() < 0.35 else r.choice(atoms)
         parts.append(atom + r.choice(["", "", "", "+", "*", "?", "*?", "{2}"]))
-    return "".join(parts) + (f"|{pattern_of(r, 1)}" if r.random() < 0.2 else "")
+    flags = "" if depth else r.choice(["", "", "", "", "(?s)", "(?m)", "(?is)"])
+    return flags + "".join(parts) + (f"|{pattern_of(r, 1)}" if r.random() < 0.2 else "")
 
 
 PATTERN_CALLS = [
