@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import RowOverflow
-from cratepy.functions.kernel_results import Partly, flags, only_value
+from cratepy.functions.kernel_results import Partly, flags, nulls_of, numbers, only_value
 from cratepy.functions.values import DAY_MS, INTEGER_RANGES, overflow_word
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type
@@ -59,15 +59,13 @@ def rounded_floats(how: str, result: DataType) -> Callable[[Any], Any]:
     low, high = INTEGER_RANGES[result.kind]
 
     def kernel(array: Any) -> Any:
-        values = array.cast(pa.float64()).fill_null(0.0).to_numpy(zero_copy_only=False)
+        values = numbers(array.cast(pa.float64()))
         with np.errstate(invalid="ignore"):
             whole = _ROUND[how](values)
         # The largest bigint is no double; the next one above it is.
         if np.isnan(whole).any() or (whole < low).any() or (whole >= float(high) + 1.0).any():
             raise RowOverflow(overflow_word(result.kind))
-        return pa.array(whole.astype(np.int64), mask=array.is_null().to_numpy(zero_copy_only=False)).cast(
-            arrow_type(result)
-        )
+        return pa.array(whole.astype(np.int64), mask=nulls_of(array)).cast(arrow_type(result))
 
     return kernel
 
@@ -101,14 +99,13 @@ def truncated_timestamps(units: Any, timestamps: Any) -> Any | None:
     if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
         return None
     unit = unit.lower()
-    values = timestamps.cast(pa.timestamp("ms")).cast(pa.int64()).fill_null(0).to_numpy(zero_copy_only=False)
+    values = numbers(timestamps.cast(pa.timestamp("ms")))
     if unit in _FIXED_UNITS:
         width, origin = _FIXED_UNITS[unit]
         found = values - (values - origin) % width
     else:
         found = _month_starts(values, _MONTHS[unit])
-    mask = timestamps.is_null().to_numpy(zero_copy_only=False)
-    return pa.array(found, mask=mask).cast(pa.timestamp("ms"))
+    return pa.array(found, mask=nulls_of(timestamps)).cast(pa.timestamp("ms"))
 
 
 def _month_starts(values: Any, step: int) -> Any:

@@ -41,7 +41,7 @@ class _Elements:
     def beside(self, operands: pa.Array) -> pa.Array | pa.Scalar | None:
         """For each element the operand of its row; None if that would be too much text."""
         plain = plain_texts(operands[:1] if is_repeated(operands) else operands)
-        if len(plain) == 1 and len(operands):
+        if len(plain) == 1:
             return plain[0]
         if plain.type == pa.large_string():
             if numbers(pc.binary_length(plain)) @ self.lengths > limits.KERNEL_BATCH_BYTES_MAX:

@@ -49,7 +49,7 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
             others = [_only(array, kind) for array, kind in zip(arrays, types, strict=True) if array is not times]
             if None in others or times.null_count == len(times):
                 return None
-            values = times.cast(pa.timestamp("ms")).cast(pa.int64()).fill_null(0).to_numpy()
+            values = numbers(times.cast(pa.timestamp("ms")))
             found = compute(values, *others) if values.min() > -_MS_MAX and values.max() < _MS_MAX else None
             if found is None:
                 return None

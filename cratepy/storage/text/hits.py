@@ -38,9 +38,11 @@ def hit_count(group: SearchableGroup, query: Any) -> int:
     return int(group.searcher.search(query, limit=1).count)
 
 
-def matching_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any) -> dict[int, np.ndarray]:
-    """Live rows that match, per segment ordinal; segments without any are left out."""
-    count = hit_count(group, query)
+def matching_rows(
+    group: SearchableGroup, segments: Sequence[LiveSegment], query: Any, count: int | None = None
+) -> dict[int, np.ndarray]:
+    """Live rows that match, per segment ordinal; segments without any are left out. ``count``: the :func:`hit_count`, if it is known."""
+    count = hit_count(group, query) if count is None else count
     if not count:
         return {}
     documents = group.documents

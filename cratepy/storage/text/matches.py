@@ -46,11 +46,11 @@ class Matches:
             self.count += sum(self.segments[ordinal].live_count for ordinal in ordinals)
             return
         blocks = sum(len(self.segments[ordinal].segment.blocks) for ordinal in ordinals)
-        count = hit_count(group, query) if group.honours_deletes and group.tie_bases else 0
-        if count >= _BLOCK_HITS_MIN * blocks:
+        count = hit_count(group, query)
+        if group.honours_deletes and group.tie_bases and count >= _BLOCK_HITS_MIN * blocks:
             self._unlisted |= dict.fromkeys(ordinals, (group, query, 2 * count > group.documents))
         else:
-            listed = matching_rows(group, self.segments, query)
+            listed = matching_rows(group, self.segments, query, count)
             self._listed |= listed
             count = sum(map(len, listed.values()))
         self.count += count
