@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import field, replace
 from typing import Final, assert_never
 
@@ -27,11 +27,10 @@ from cratepy.execution.engine.aggregation import aggregate, window
 from cratepy.execution.engine.expressions import Text, conditions_text, joined, opaque, render, set_call, sort_keys
 from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
-from cratepy.execution.engine.substitution import substituted
-from cratepy.execution.engine.trees import constant_columns, nodes, with_key_columns
+from cratepy.execution.engine.trees import column_of, constant_columns, largest_id, nodes, passing, with_key_columns
 from cratepy.execution.engine.window_memory import input_check
 from cratepy.functions.engine_casts import arrow_cast
-from cratepy.functions.evaluate import NO_COLUMNS, is_volatile, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, value_of
 from cratepy.model.expressions import Aggregate, Column, Expression, SortKey, Window, operands
 from cratepy.model.relations import (
     Aggregation,
@@ -91,7 +90,8 @@ class _Select:
     checks: list[str] = field(default_factory=list)
     items: tuple[Item, ...] | None = None
     order: tuple[SortKey, ...] = ()
-    limit: str = ""
+    count: int | None = None
+    offset: int = 0
     #: The SELECT that the source is, if it is one that gives the columns as they are.
     whole: str = ""
 
@@ -100,8 +100,12 @@ class _Select:
         return bool(self.conditions or self.checks)
 
     @property
+    def is_limited(self) -> bool:
+        return self.count is not None or self.offset > 0
+
+    @property
     def is_plain(self) -> bool:
-        return self.items is None and not self.order and not self.limit
+        return self.items is None and not self.order and not self.is_limited
 
 
 class Renderer:
@@ -116,9 +120,11 @@ class Renderer:
         self._text = text
         self._guard = guard
         self._aliases = 0
+        self._column_ids: Iterator[int] = iter(())
         self._recursive: dict[str, tuple[str, tuple[OutputColumn, ...]]] = {}
 
     def sql(self, relation: Relation) -> str:
+        self._column_ids = _unused_ids(relation)
         select, wanted = self._select(relation), output_columns(relation)
         if select.whole and select.is_plain and not select.is_filtered and select.columns == wanted:
             return select.whole
@@ -140,8 +146,10 @@ class Renderer:
         parts.extend(self._where(select))
         if select.order:
             parts.append("ORDER BY " + sort_keys(select.order, text))
-        if select.limit:
-            parts.append(select.limit)
+        if select.count is not None:
+            parts.append(f"LIMIT {select.count}")
+        if select.offset:
+            parts.append(f"OFFSET {select.offset}")
         return " ".join(parts)
 
     def _where(self, select: _Select) -> list[str]:
@@ -150,12 +158,45 @@ class Renderer:
 
     def _nested(self, select: _Select) -> str:
         """The block as a source of another."""
+        if select.order and select.offset and select.count is None:
+            select = self._skip_by_row_number(select)
         if select.is_plain and not select.is_filtered:
             return select.source
         return f"({self._text_of(select, select.columns)}) AS {self._alias()}"
 
     def _wrapped(self, select: _Select) -> _Select:
-        return _Select(source=self._nested(select), columns=select.columns)
+        """Returns a new block that reads the given one and has its order."""
+        inner = self._select_sort_keys(select)
+        source = self._nested(inner if inner.is_limited else replace(inner, order=()))
+        return _Select(source=source, columns=select.columns, order=inner.order)
+
+    def _select_sort_keys(self, select: _Select) -> _Select:
+        """Adds the block's sort keys to its output columns, so that a block around it can sort by them."""
+        shown = {column.id for column in select.columns}
+        if all(isinstance(key.expression, Column) and key.expression.id in shown for key in select.order):
+            return select
+        added = tuple(Item(next(self._column_ids), "", key.expression) for key in select.order)
+        columns = tuple(OutputColumn(item.id, "", item.expression.type) for item in added)
+        order = tuple(
+            msgspec.structs.replace(key, expression=column_of(column))
+            for key, column in zip(select.order, columns, strict=True)
+        )
+        items = passing(select.columns) if select.items is None else select.items
+        return replace(select, items=items + added, columns=select.columns + columns, order=order)
+
+    def _skip_by_row_number(self, select: _Select) -> _Select:
+        """Replaces ORDER BY with OFFSET alone by a filter on the rows' numbers.
+
+        The engine drops the sort of a subquery unless it has a LIMIT or an operator requires it, as a window does. A huge
+        LIMIT would keep it too, but the engine cannot spill a sort with a limit.
+        """
+        rows = self._wrapped(replace(select, offset=0))
+        number = f"c{next(self._column_ids)}"
+        shown = [f"c{column.id}" for column in select.columns]
+        shown.append(f"row_number() OVER (ORDER BY {sort_keys(rows.order, self._text)}) AS {number}")
+        source = f"(SELECT {', '.join(shown)} FROM {rows.source}) AS {self._alias()}"
+        # The limit keeps conditions of the blocks around it from being tested on the skipped rows.
+        return _Select(source=source, columns=select.columns, checks=[f"{number} > {select.offset}"], count=_ALL_ROWS)
 
     def _table(self, name: str, columns: tuple[OutputColumn, ...]) -> _Select:
         return _Select(source=name, columns=columns)
@@ -194,7 +235,7 @@ class Renderer:
                 assert_never(relation)
 
     def _filter(self, select: _Select, predicate: Expression) -> _Select:
-        if select.items is not None or select.limit:
+        if select.items is not None or select.is_limited:
             select = self._wrapped(select)
         select.conditions.extend(operands(predicate, "op_and"))
         return select
@@ -209,44 +250,29 @@ class Renderer:
             and relation.child.kind == "anti"
             and self._text.may_fail(relation.predicate)
         ):
-            select.limit = f"LIMIT {_ALL_ROWS}"
+            select.count = _ALL_ROWS
         return select
 
     def _project(self, select: _Select, items: tuple[Item, ...]) -> _Select:
-        if select.items is not None:
-            known = {item.id: item.expression for item in select.items}
-            is_safe = not any(is_volatile(item.expression) for item in select.items)
-            if select.order and is_safe:
-                items = tuple(Item(i.id, i.name, substituted(i.expression, known)) for i in items)
-            else:
-                select = self._wrapped(select)
-        elif select.limit and any(self._text.may_fail(item.expression) for item in items):
-            # Needed for the rows within the limit only.
-            order = select.order
+        # An expression that can fail is computed only for the rows within the limit.
+        if select.items is not None or (select.is_limited and any(self._text.may_fail(i.expression) for i in items)):
             select = self._wrapped(select)
-            select.order = order
         columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
         return replace(select, items=items, columns=columns)
 
     def _sort(self, select: _Select, keys: tuple[SortKey, ...]) -> _Select:
-        if select.items is not None or select.limit:
+        if select.items is not None or select.is_limited:
             select = self._wrapped(select)
         select.order = keys
         return select
 
     def _limit(self, select: _Select, relation: Limit) -> _Select:
-        if select.limit:
-            order = select.order if select.items is None else ()
+        if select.is_limited:
             select = self._wrapped(select)
-            select.order = order
-        count = self._count(relation.count, "LIMIT")
-        offset = self._count(relation.offset, "OFFSET")
-        parts = []
-        if count is not None:
-            parts.append(f"LIMIT {count}")
-        if offset:
-            parts.append(f"OFFSET {offset}")
-        select.limit = " ".join(parts)
+        select.count = self._count(relation.count, "LIMIT")
+        select.offset = self._count(relation.offset, "OFFSET") or 0
+        if select.count is not None and select.count + select.offset >= _ALL_ROWS:
+            select.count = None
         return select
 
     def _count(self, expression: Expression | None, word: str) -> int | None:
@@ -261,7 +287,7 @@ class Renderer:
 
     def _aggregation(self, relation: Aggregation) -> _Select:
         child = self._select(relation.child)
-        if child.items is not None or child.limit:
+        if child.items is not None or child.is_limited:
             child = self._wrapped(child)
         child.order = ()
         if not relation.keys and any(isinstance(n, Aggregation) and not n.keys for n in nodes(relation.child)):
@@ -296,7 +322,7 @@ class Renderer:
         shown = [f"c{column.id}" for column in output_columns(relation.child)]
         relation = with_key_columns(relation)
         child = self._select(relation.child)
-        source = self._nested(replace(child, order=child.order if child.limit else ()))
+        source = self._nested(replace(child, order=child.order if child.is_limited else ()))
         if check := input_check(relation, self._guard.rows_max(relation.child), self._text):
             # Below the limit it would count rows that filters and joins drop.
             limited = f"(SELECT * FROM {source} LIMIT {_ALL_ROWS}) AS {self._alias()}"
@@ -317,7 +343,7 @@ class Renderer:
 
     def _project_set(self, relation: ProjectSet) -> _Select:
         child = self._select(relation.child)
-        source = self._nested(replace(child, order=child.order if child.limit else ()))
+        source = self._nested(replace(child, order=child.order if child.is_limited else ()))
         passed = [f"c{column.id}" for column in output_columns(relation.child)]
         sets = [f"unnest({set_call(item.expression, self._text)}) AS c{item.id}" for item in relation.items]
         sql = f"SELECT {', '.join(passed + sets)} FROM {source}"
@@ -357,14 +383,14 @@ class Renderer:
 
     def _side(self, relation: Relation, check: str | None = None, *, hides_constants: bool = False) -> str:
         select = self._select(relation)
-        if not select.limit:
+        if not select.is_limited:
             select.order = ()
         if check is not None:
             if not select.is_plain:
                 select = self._wrapped(select)
             select.checks.append(check)
-        if self._gathers_sides and not select.limit:
-            select.limit = f"LIMIT {_ALL_ROWS}"
+        if self._gathers_sides and not select.is_limited:
+            select.count = _ALL_ROWS
         source = self._nested(select)
         hidden = set(constant_columns(relation)) if hides_constants else set()
         if hides_constants and self._gathers_sides:
@@ -427,3 +453,8 @@ class Renderer:
         pairs = zip(columns, relation.columns, strict=True)
         shown = ", ".join(f"c{old.id} AS c{new.id}" for old, new in pairs)
         return self._table(f"(SELECT {shown} FROM {name}) AS {self._alias()}", relation.columns)
+
+
+def _unused_ids(relation: Relation) -> Iterator[int]:
+    """Yields column ids that the tree does not use. The tree is walked only if one is asked for."""
+    yield from itertools.count(largest_id(relation) + 1)
