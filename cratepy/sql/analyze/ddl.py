@@ -198,7 +198,7 @@ def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> t
     _, name = split_name(node.name)
     if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
         raise SQLParseError(f"Schema '{name}' is reserved")
-    if name in context.catalog.state.schemas and not node.if_not_exists:
+    if name in context.catalog.state.schemas and context.catalog.access.sees(name) and not node.if_not_exists:
         raise SchemaAlreadyExists(f"Schema '{name}' already exists")
     return _command(CreateSchema(name=name, if_not_exists=node.if_not_exists), "CREATE")
 
@@ -222,7 +222,11 @@ def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[Analyz
     found = catalog.find(node.names[0])
     if found is None:
         if node.if_exists:
-            return _command(DropTable(name=catalog.new_name(node.names[0]), if_exists=True), "DROP")
+            name = catalog.new_name(node.names[0])
+            if not catalog.access.may("DDL", name.schema, name.name):
+                # A hidden table may have this name. The reply is the one for a table that does not exist.
+                return _direct(NoOperationPlan(), "DROP 0")
+            return _command(DropTable(name=name, if_exists=True), "DROP")
         catalog.relation(node.names[0])
         raise AssertionError("an unknown relation has raised")
     table = catalog.table(node.names[0], "DROP")
@@ -251,7 +255,10 @@ def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[Analy
         if catalog.temporary_schema is None:
             return _direct(NoOperationPlan(), "DROP")
         names = (catalog.temporary_schema,)
+    if node.if_exists:
+        names = tuple(filter(catalog.access.sees, names))
     for name in names:
+        catalog.access.require("DDL", name)
         if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
             raise SQLParseError(f"Cannot drop reserved schema '{name}'")
         if name not in catalog.schemas and not node.if_exists:

@@ -2,6 +2,9 @@
 
 In: a statement as it was written. Out: nothing, or MissingPrivilege. Statements on relations are checked where their names are found
 (``catalog.relation`` and ``catalog.table``); each kind of statement stands here all the same, so that none can be forgotten.
+
+These checks come before the analysis, so that its errors tell nothing to a user who may not run the statement.
+:mod:`cratepy.model.authorization` then checks what the finished plan would change.
 """
 
 from __future__ import annotations
@@ -10,7 +13,6 @@ from typing import assert_never
 
 from cratepy.errors import MissingPrivilege
 from cratepy.model.names import SUPERUSER
-from cratepy.model.temporary import PG_TEMP
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import statement_tree, tree
 
@@ -60,13 +62,11 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             access.require("DDL")
             if not {"all", "metadata", "usermanagement"}.isdisjoint(section.lower() for section in node.sections):
                 access.require("AL")  # they bring users and privileges
-        case statement_tree.DropNode():
-            if node.kind == "schema" and node.names != ((PG_TEMP,),):
-                access.require("DDL")
         case (
             tree.Query()
             | statement_tree.CreateTableNode()
             | statement_tree.CreateViewNode()
+            | statement_tree.DropNode()
             | statement_tree.AlterTableNode()
             | statement_tree.SwapTablesNode()
             | statement_tree.InsertNode()

@@ -52,7 +52,7 @@ NEEDS = {
     "CREATE SCHEMA n": "DDL",
     "DROP TABLE t": "DDL doc.t",
     "DROP VIEW v": "DDL doc.v",
-    "DROP SCHEMA IF EXISTS n": "DDL",
+    "DROP SCHEMA IF EXISTS n": "DDL n",
     "CREATE ANALYZER a (TOKENIZER standard)": "DDL",
     "DROP ANALYZER a": "DDL",
     "ALTER TABLE t ADD COLUMN z int": "DDL doc.t",
