@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -20,14 +20,13 @@ from cratepy.model.catalog_objects import (
     CatalogObject,
     ForeignServer,
     ForeignTable,
-    UserFunction,
     UserMapping,
     UserType,
     user_types_in,
 )
-from cratepy.model.schema import TableDefinition
+from cratepy.model.dependencies import find_dependents
 from cratepy.model.state import ClusterState
-from cratepy.model.types import DataType, Field, array_of, type_oid
+from cratepy.model.types import DataType, Field, array_of
 
 
 def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists: str) -> ClusterState:
@@ -86,27 +85,7 @@ def drop_objects(state: ClusterState, objects: Sequence[CatalogObject]) -> Clust
     if not keys.isdisjoint(state.objects):
         state = replace(state, objects={key: known for key, known in state.objects.items() if key not in keys})
     for dropped in objects:
-        if user := next(_users(state, dropped), None):
-            raise ObjectInUse(f"Cannot drop {dropped.key}. It is in use by {user}")
+        for _, dependent in find_dependents(state, dropped):
+            raise ObjectInUse(f"Cannot drop {dropped.key}. It is in use by {dependent}")
     tables = [dropped.name for dropped in objects if isinstance(dropped, ForeignTable)]
     return replace(state, roles=forget_relations(state.roles, tables)) if tables else state
-
-
-def _users(state: ClusterState, used: CatalogObject) -> Iterator[str]:
-    def is_in(outer: DataType) -> bool:
-        return isinstance(used, UserType) and type_oid(used.type) in map(type_oid, user_types_in(outer))
-
-    if not isinstance(used, UserType | UserFunction):
-        users = (known for known in state.objects.values() if isinstance(known, UserMapping | ForeignTable))
-        yield from (known.key for known in users if isinstance(used, ForeignServer) and known.server == used.name.name)
-        return
-    for table in (table.definition for table in state.tables.values() if table.definition.is_relation):
-        yield from (f"column '{c.name}' of table '{table.name}'" for c in table.columns if is_in(c.type))
-        yield from (f"{place} of table '{table.name}'" for place, text in _expressions(table) if used.sql_name in text)
-    yield from (key for key, known in state.objects.items() if any(map(is_in, known.types)))
-
-
-def _expressions(table: TableDefinition) -> Iterator[tuple[str, str]]:
-    yield from ((f"column '{c.name}'", c.generated_sql or c.default_sql or "") for c in table.columns)
-    yield from ((f"column '{part.path}'", part.sql) for part in table.part_defaults)
-    yield from ((f"constraint '{check.name}'", check.sql) for check in table.checks)

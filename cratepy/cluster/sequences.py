@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from cratepy.cluster.table_commands import relation_exists, with_definitions
 from cratepy.errors import DependentObjects, RelationAlreadyExists, RelationUnknown, VersionConflict
 from cratepy.model.commands import CreateSequence, DropSequences, ReserveNumbers, SequenceCommand, SetCounter
+from cratepy.model.dependencies import find_tables_with_default
 from cratepy.model.sequences import Counter, SequenceDefinition
 from cratepy.model.state import ClusterState
 
@@ -42,11 +43,11 @@ def _with_counter(state: ClusterState, key: str, counter: Counter) -> ClusterSta
 
 
 def _drop(state: ClusterState, command: DropSequences) -> ClusterState:
-    defaults = {state.sequences[key].default_sql for key in command.keys if key in state.sequences}
-    if not defaults:
+    sequences = [state.sequences[key] for key in command.keys if key in state.sequences]
+    if not sequences:
         return state
-    tables = (table.definition for table in state.tables.values())
-    users = [table for table in tables if any(column.default_sql in defaults for column in table.columns)]
+    defaults = {sequence.default_sql for sequence in sequences}
+    users = find_tables_with_default(state, sequences)
     if users and not command.cascade:
         raise DependentObjects(f"Cannot drop a sequence that a default of {users[0].name} uses, except with CASCADE")
     for table in users:

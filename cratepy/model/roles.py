@@ -104,6 +104,10 @@ class Access:
             return permission != "AL" and belongs_to(schema, self.user)
         return self._answer(self.user, permission, schema, relation) is True
 
+    def is_denied(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
+        """Returns whether a DENY decides the permission there, as opposed to a GRANT or to no privilege at all."""
+        return not is_temporary(schema) and self._answer(self.user, permission, schema, relation) is False
+
     def sees(self, schema: str, relation: str = "") -> bool:
         """Whether the user has any permission there, or for a schema on anything in it: what is not seen does not exist."""
         if self.is_superuser or schema in OPEN_SCHEMAS:

@@ -15,6 +15,7 @@ import functools
 from collections.abc import Callable, Mapping, Sequence, Set
 
 from cratepy.model.access_paths import AccessPath, is_open
+from cratepy.model.authorization import authorize_plan
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.relations import PartitionColumn
 from cratepy.model.schema import TableDefinition
@@ -73,6 +74,7 @@ def compile_text(
     for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
         planned = plan_statement(analysis.statement, around)
+        authorize_plan(planned.plan, state, catalog.access)
         compiled.append(
             CompiledStatement(
                 text=parsed.text,
