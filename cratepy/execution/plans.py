@@ -23,6 +23,7 @@ from cratepy.execution.outside import Outside
 from cratepy.execution.results import Result
 from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.model.authorization import authorize_plan
 from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.commands import PutObjects
 from cratepy.model.expressions import Expression
@@ -70,6 +71,7 @@ from cratepy.model.plan import (
     UpdatePlan,
 )
 from cratepy.model.relations import RowCount
+from cratepy.model.roles import Access
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -113,6 +115,9 @@ class PlanExecutor:
 
     async def execute(self, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Within the scope of the statement's job."""
+        state = self._cluster.state
+        if state.version > compiled.state_version:  # A privilege may have been revoked since the plan was made.
+            authorize_plan(plan, state, Access(state.roles, context.user))
         match plan:
             case InsertPlan():
                 return await self._writes.insert(plan, context)
@@ -149,7 +154,7 @@ class PlanExecutor:
             case ClusterPlan():
                 return await self._steering.run(plan, context)
             case PutRepositoryPlan() | CreateSnapshotPlan() | DropSnapshotPlan() | RestoreSnapshotPlan():
-                return await self._snapshots.execute(plan)
+                return await self._snapshots.execute(plan, context.user)
             case ResizePlan():
                 return await self._mirrors.resizer.execute(plan)
             case SubscribePlan():

@@ -13,13 +13,16 @@ import msgspec
 from cratepy.errors import PartitionUnknown, ResourceUnknown, RestoreFailed, SQLParseError
 from cratepy.functions.casts import convert
 from cratepy.functions.patterns import regexp_replace
+from cratepy.model.authorization import authorize_command, authorize_restored_table
 from cratepy.model.commands import BeginRestore, RestoredTable
 from cratepy.model.names import RelationName, check_relation_name
 from cratepy.model.partitions import PartitionValues, no_partition, partition_columns
 from cratepy.model.plan import ChosenTable, Renaming, RestoreSnapshotPlan
+from cratepy.model.roles import Access
 from cratepy.model.routing import key_text
 from cratepy.model.schema import Partition, TableDefinition
 from cratepy.model.snapshots import RestoreSource, RunningRestore
+from cratepy.model.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotHead
 
@@ -40,11 +43,14 @@ def restore_command(
     head: SnapshotHead,
     contents: SnapshotContents,
     *,
+    state: ClusterState,
+    user: str,
     snapshot_key: str,
     started_ms: int,
     new_id: Callable[[], str],
 ) -> BeginRestore:
-    """Raises ResourceUnknown, PartitionUnknown, RestoreFailed, SQLParseError."""
+    """Raises ResourceUnknown, PartitionUnknown, RestoreFailed, SQLParseError, MissingPrivilege."""
+    access = Access(state.roles, user)
     has_tables = plan.tables is not None or "TABLES" in plan.sections
     chosen = _chosen_tables(plan, contents) if has_tables else []
     restore_id = new_id()
@@ -53,6 +59,7 @@ def restore_command(
     entries: list[str] = []
     for one in chosen:
         name = _renamed(plan, one.table.name)
+        authorize_restored_table(one.table, name, state, access)
         uuid = new_id()
         source = None if one.table.partitioned_by else RestoreSource(restore_id, one.table.uuid)
         made = replace(one.table.detached(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
@@ -88,7 +95,7 @@ def restore_command(
         relations=(),
         names=tuple(table.definition.name for table in tables if table.definition.partition is None),
     )
-    return BeginRestore(
+    command = BeginRestore(
         restore=restore,
         tables=tuple(tables),
         views=contents.views if "VIEWS" in plan.sections else (),
@@ -97,6 +104,8 @@ def restore_command(
         objects=contents.objects if "UDFS" in plan.sections else (),
         settings=contents.settings if plan.has_settings else {},
     )
+    authorize_command(command, state, access)
+    return command
 
 
 def _chosen_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> list[_Chosen]:

@@ -60,7 +60,7 @@ class SnapshotService:
             nursery.start_soon(self._maker.run)
             nursery.start_soon(self._watcher.run)
 
-    async def execute(self, plan: SnapshotPlan) -> Result:
+    async def execute(self, plan: SnapshotPlan, user: str) -> Result:
         """Raises CrateError."""
         match plan:
             case PutRepositoryPlan():
@@ -70,7 +70,7 @@ class SnapshotService:
             case DropSnapshotPlan():
                 return await self._statements.drop_snapshot(plan)
             case RestoreSnapshotPlan():
-                return await self._statements.restore_snapshot(plan)
+                return await self._statements.restore_snapshot(plan, user)
 
     def heads(self, repository: str) -> Iterator[tuple[str, SnapshotHead | CrateError]]:
         """The snapshots of a repository, for the system tables. On a worker thread; raises RepositoryFailed."""

@@ -132,7 +132,7 @@ class SnapshotStatements:
         library.write_index()
         return clean(library, id=self._clock.new_id(), clock=self._clock)
 
-    async def restore_snapshot(self, plan: RestoreSnapshotPlan) -> Result:
+    async def restore_snapshot(self, plan: RestoreSnapshotPlan, user: str) -> Result:
         """Raises RestoreFailed, ResourceUnknown, RelationAlreadyExists and their like; then nothing was made."""
         library = await self._library(plan.repository)
         key, head = await self._repositories.ask(self._newest, library, plan)
@@ -141,6 +141,8 @@ class SnapshotStatements:
             plan,
             head,
             contents,
+            state=self._cluster.state,
+            user=user,
             snapshot_key=key,
             started_ms=self._clock.wall_ms(),
             new_id=self._clock.new_id,
