@@ -494,6 +494,12 @@ class NodeStopping(CrateError):
     code, sqlstate, label = 5030, "57P01", "NodeStoppingException"
 
 
+class TemporaryRelationLost(CrateError):
+    """A temporary table or view was removed without its session's knowledge, so the session has to end."""
+
+    code, sqlstate, label = 5030, "57P01", "TemporaryRelationLostException"
+
+
 #: What clients are told that want something changed while there is no master.
 NO_MASTER: Final = "Master is not discovered: blocked by [SERVICE_UNAVAILABLE/2/no master], reads go on"
 

@@ -30,6 +30,7 @@ from cratepy.errors import (
     NodeStopping,
     ProtocolViolation,
     SQLParseError,
+    TemporaryRelationLost,
     TooManyRequests,
     UnsupportedFeature,
 )
@@ -134,8 +135,8 @@ class PostgresConnection:
                 if turns % limits.CONNECTION_TURN_MAX == 0:
                     await trio.lowlevel.checkpoint()
                 await self._handle(message)
-        except ProtocolViolation as error:
-            # The stream cannot be trusted any more: say so and hang up.
+        except (ProtocolViolation, TemporaryRelationLost) as error:
+            # The stream, or the meaning of the session's table names, cannot be trusted any more: say so and hang up.
             self._client.write(encoder.error_response(error, severity="FATAL"))
             await self._client.flush()
             self._is_handling = False
@@ -179,6 +180,8 @@ class PostgresConnection:
     async def _fail(self, error: CrateError, message: FrontendMessage) -> None:
         self._batch = None
         self.session.fail()
+        # The loss of a temporary relation ends the connection, whichever error the statement ran into because of it.
+        self.session.check_temporary_relations()
         self._client.write(encoder.error_response(error))
         if isinstance(message, Sync):
             # The batch that this Sync ended failed.

@@ -80,6 +80,7 @@ from cratepy.server.session_plans import SESSION_PLANS, show_columns
 from cratepy.server.session_settings import SessionSettings
 from cratepy.server.sessions import SessionRegistry
 from cratepy.server.splitting import split_statements
+from cratepy.server.temporary_relations import TemporaryRelations
 from cratepy.server.transactions import TransactionBlock
 from cratepy.server.unseen_writes import UnseenWrites
 from cratepy.sql.session_view import SessionView
@@ -216,6 +217,8 @@ class Session:
         self.terminate: Callable[[], None] = lambda: None
         #: Who holds prepared statements; called with a name, or None for all.
         self.deallocate: Callable[[str | None], bool] = lambda name: False
+        #: None until the session creates its first temporary table or view.
+        self.temporary_relations: TemporaryRelations | None = None
         self._written = UnseenWrites()
         self._derived_version = -1
         self._view = SessionView(user=user)
@@ -282,6 +285,7 @@ class Session:
         files: Mapping[FileCall, FileTable] = {},
     ) -> CompiledStatement:
         """One statement, from the node's cache or new. ``files``: those that were looked at for it."""
+        self.check_temporary_relations()
         self._derive()
         view = replace(self._view, files=files) if files else self._view
         try:
@@ -310,8 +314,15 @@ class Session:
         node = cluster.state.nodes.get(cluster.node_id)
         if self.protocol == "http" or node is None or self.settings.temporary_schema is not None:
             return False
-        self.settings.use_temporary_schema(temporary_schema(node.ephemeral_id, self.id, self.user))
+        schema = temporary_schema(node.ephemeral_id, self.id, self.user)
+        self.settings.use_temporary_schema(schema)
+        self.temporary_relations = TemporaryRelations(schema)
         return True
+
+    def check_temporary_relations(self) -> None:
+        """Raise TemporaryRelationLost if something other than this session removed one of its temporary relations."""
+        if self.temporary_relations is not None:
+            self.temporary_relations.check(self.services.cluster.state)
 
     async def split(self, text: str) -> list[tuple[int, str]]:
         """The statements of a text with their offsets; several are checked for syntax before the first may run."""
@@ -352,6 +363,7 @@ class Session:
 
         ``is_refreshed``: it sees all that anybody has written before.
         """
+        self.check_temporary_relations()
         plan_type = type(compiled.plan)
         if self.transaction_status == "E" and plan_type is not TransactionPlan:
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
@@ -389,6 +401,7 @@ class Session:
         The caller calls :meth:`finish` or :meth:`fail` when ``on_answer`` is called. Raises CrateError.
         """
         assert self.transaction_status != "E"
+        self.check_temporary_relations()
         if type(compiled.plan) in SESSION_PLANS or compiled.notices or self._unseen(compiled.plan):
             return Unanswered.NEEDS_TASK
         if self.settings.is_read_only:
@@ -423,6 +436,8 @@ class Session:
                 self.settings.set_local(name, value)
         if type(plan) in _WRITE_PLANS:
             self._note_write(plan)
+            if self.temporary_relations is not None and isinstance(plan, CommandPlan | CreateTableAsPlan):
+                self.temporary_relations.record(plan.command, self.services.cluster.state)
 
     def _note_write(self, plan: Plan) -> None:
         if self.transaction_status != "I":
@@ -444,6 +459,7 @@ class Session:
     ) -> list[BulkItem]:
         """Run one INSERT, UPDATE or DELETE for many rows of parameters; with ``stops_at_error`` until one fails."""
         assert isinstance(compiled.plan, BULK_PLANS)
+        self.check_temporary_relations()
         if self.transaction_status == "E":
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         self._check_writable(compiled)

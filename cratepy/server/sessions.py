@@ -42,6 +42,9 @@ class SessionRegistry:
         if session is not None:
             self._by_user[session.login_user] -= 1
 
+    def get(self, number: int) -> Session | None:
+        return self._sessions.get(number)
+
     def __iter__(self) -> Iterator[Session]:
         return iter(list(self._sessions.values()))
 

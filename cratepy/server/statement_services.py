@@ -16,7 +16,7 @@ import msgspec
 from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, TemporaryRelationLost
 from cratepy.execution.chains import all_rows
 from cratepy.execution.engine.constants import constant_values, fold
 from cratepy.execution.engine.engine import Engine
@@ -30,6 +30,7 @@ from cratepy.model.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.plan import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
+from cratepy.model.temporary import is_temporary
 from cratepy.model.types import DataType
 from cratepy.server.compiling import Compiler
 from cratepy.server.nested_statements import run_text
@@ -136,6 +137,7 @@ class StatementServices:
         self, compiled: CompiledStatement, context: StatementContext, without: Collection[str]
     ) -> CompiledStatement:
         """The same statement against the newest cluster state, as if these nodes were not in it any more."""
+        self._check_temporary_relations(compiled, context)
         view = SessionView(
             user=context.user,
             search_path=context.search_path,
@@ -150,6 +152,15 @@ class StatementServices:
         if isinstance(again.plan, DeclarePlan | SessionCallsPlan):  # Execution was given only the query in it.
             return msgspec.structs.replace(again, plan=again.plan.query, columns=again.plan.query.columns)
         return again
+
+    def _check_temporary_relations(self, compiled: CompiledStatement, context: StatementContext) -> None:
+        """Raise a CrateError if a name in the statement could now mean a permanent table, not a temporary one."""
+        session = self.for_sessions.sessions.get(context.session_id)
+        if session is None and any(map(is_temporary, context.search_path)):
+            # A COPY in the background outlives its session, whose temporary tables are dropped then.
+            raise TemporaryRelationLost("The statement cannot be retried: its session's temporary tables are dropped")
+        if session is not None and session.temporary_relations is not None:
+            session.temporary_relations.check_retry(self._cluster.state, compiled_version=compiled.state_version)
 
     def _compile(
         self, text: str, view: SessionView, types: tuple[DataType, ...], state: ClusterState

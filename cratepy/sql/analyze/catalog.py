@@ -142,6 +142,8 @@ class CatalogView:
             found = self._exact(RelationName(candidate, name))
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
                 return found
+            if found is not None and is_temporary(candidate):
+                return None  # After SET SESSION AUTHORIZATION it still hides the permanent relation of that name.
         return None
 
     def candidates(self, parts: tuple[str, ...]) -> list[RelationName]:
