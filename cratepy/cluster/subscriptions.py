@@ -24,6 +24,7 @@ from cratepy.errors import (
     SubscriptionRefused,
     SubscriptionUnknown,
 )
+from cratepy.model.authorization import refuse_denied_name
 from cratepy.model.commands import (
     CreateSubscription,
     DropSubscription,
@@ -35,6 +36,7 @@ from cratepy.model.mirrors import MirrorSource
 from cratepy.model.names import check_relation_name
 from cratepy.model.partitions import partitions_of
 from cratepy.model.publications import PublishedTables, Subscription
+from cratepy.model.roles import Access
 from cratepy.model.schema import Partition, TableDefinition
 from cratepy.model.state import ClusterState, TableState
 
@@ -145,6 +147,7 @@ def _follow_table(
     wanted = replace(remote.detached(), is_closed=False, mirror_of=_source(subscription, remote))
     if known is None:
         check_relation_name(remote.name)
+        refuse_denied_name(Access(state.roles, subscription.owner), remote.name)
         if relation_exists(state, remote.name):
             raise RelationAlreadyExists(
                 f"Subscription '{subscription.name}' cannot be created as included relation '{remote.name}' already exists"

@@ -75,7 +75,8 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             for table in plan.tables or ():
                 _require(access, "DDL", table.name)
         case plans.ImportSchemaPlan():
-            authorize_external_table(access, RelationName(plan.schema, ""))
+            access.require("AL")
+            refuse_denied_name(access, RelationName(plan.schema, ""))
         case plans.ClusterPlan() | plans.SubscribePlan():
             access.require("AL")
         case plans.ScriptPlan() | plans.PreparePlan() | plans.ExecutePlan() | plans.CopyStreamPlan():
@@ -200,12 +201,12 @@ def authorize_restored_table(
             _require_on_all(access, "DQL", (name,))
 
 
-def authorize_external_table(access: Access, name: RelationName) -> None:
-    """Refuses a foreign or subscribed table at a name that is denied to the user. AL allows it at any other name."""
-    access.require("AL")
-    _require_on_all(access, "AL", (name,))
-    if access.is_denied("DDL", name.schema, name.name):
-        _require_on_all(access, "DDL", (name,))
+def refuse_denied_name(access: Access, name: RelationName) -> None:
+    """Refuses a foreign or subscribed table where the user is denied AL or DDL. AL on the cluster allows it elsewhere."""
+    permissions: tuple[Permission, ...] = ("AL", "DDL")
+    for permission in permissions:
+        if access.is_denied(permission, name.schema, name.name):
+            _require_on_all(access, permission, (name,))
 
 
 def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Access) -> None:
@@ -274,7 +275,8 @@ def _authorize_object(known: CatalogObject, access: Access) -> None:
         case UserType() | UserFunction():
             _require_on_all(access, "DDL", (RelationName(known.name.schema, ""),))
         case ForeignTable():
-            authorize_external_table(access, known.name)
+            access.require("AL")
+            refuse_denied_name(access, known.name)
         case ForeignServer() | UserMapping():
             access.require("AL")
         case _:
