@@ -24,6 +24,7 @@ from cratepy.model.schema import CheckConstraint, TableDefinition, ViewDefinitio
 from cratepy.model.sequences import SequenceDefinition, own_sequences
 from cratepy.model.state import ClusterState
 from cratepy.model.temporary import is_temporary
+from cratepy.model.visibility import filter_visible
 from cratepy.records import dataclass
 
 # --- definitions as text ---------------------------------------------------------------------------------------------
@@ -345,26 +346,14 @@ def facts_for(state: ClusterState, user: str) -> CatalogFacts:
     for known, of, facts in _FACTS:
         if known is state and of == user:
             return facts
-    access = Access(state.roles, user)
+    visible = filter_visible(state, Access(state.roles, user))
     made = CatalogFacts(
-        tuple(
-            t.definition
-            for t in state.tables.values()
-            if t.definition.is_relation and access.sees(*_parts(t.definition.name))
-        ),
-        tuple(view for view in state.views.values() if access.sees(*_parts(view.name))),
+        tuple(table.definition for table in visible.tables.values() if table.definition.is_relation),
+        tuple(visible.views.values()),
         state.roles,
-        tuple(sequence for sequence in state.all_sequences() if access.sees(*sequence.guarded_as)),
-        tuple(kind.named for kind in state.user_types() if kind.named),
-        tuple(
-            one
-            for one in state.objects.values()
-            if isinstance(one, ForeignTable | UserFunction) and access.sees(*_parts(one.name))
-        ),
+        tuple(visible.all_sequences()),
+        tuple(kind.named for kind in visible.user_types() if kind.named),
+        tuple(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)),
     )
     _FACTS[:] = [(state, user, made)]
     return made
-
-
-def _parts(name: RelationName) -> tuple[str, str]:
-    return name.schema, name.name

@@ -17,6 +17,7 @@ from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.names import SUPERUSER
 from cratepy.model.oids import role_oid
 from cratepy.model.roles import Access, Role
+from cratepy.model.visibility import filter_visible
 
 #: Shown instead of a password.
 MASK: Final = "********"
@@ -26,27 +27,11 @@ _SUPERUSER: Final = Role(name=SUPERUSER, is_user=True)
 def seen_by(user: str, local: LocalView) -> LocalView:
     """What the user may see of a node and its cluster state."""
     access = Access(local.state.roles, user)
-    if access.is_superuser and not any(table.definition.is_hidden for table in local.state.tables.values()):
+    state = filter_visible(local.state, access)
+    if state is local.state:
         return local
-    tables = {
-        uuid: table
-        for uuid, table in local.state.tables.items()
-        if not table.definition.is_hidden and access.sees(table.definition.name.schema, table.definition.name.name)
-    }
-    views = {key: view for key, view in local.state.views.items() if access.sees(view.name.schema, view.name.name)}
-    schemas = tuple(filter(access.sees, local.state.schemas))
-    sequences = {key: one for key, one in local.state.sequences.items() if access.sees(*one.guarded_as)}
-    objects = {
-        key: one
-        for key, one in local.state.objects.items()
-        if (access.sees(one.name.schema, one.name.name) if one.name.schema else access.may("AL"))
-    }
     seen = replace(
-        local,
-        state=msgspec.structs.replace(
-            local.state, tables=tables, views=views, schemas=schemas, sequences=sequences, objects=objects
-        ),
-        shards=lambda: [shard for shard in local.shards() if shard.table_uuid in tables],
+        local, state=state, shards=lambda: [shard for shard in local.shards() if shard.table_uuid in state.tables]
     )
     if access.may("AL"):
         return seen
@@ -92,8 +77,11 @@ def _roles(view: SystemView) -> Iterator[Row]:
 
 
 def _privileges(view: SystemView) -> Iterator[Row]:
+    access = Access(view.state.roles, view.context.user)
     for role in view.state.roles.values():
         for privilege in role.privileges:
+            if privilege.on.schema and not access.sees(privilege.on.schema, privilege.on.relation):
+                continue
             yield {
                 "grantee": role.name,
                 "grantor": privilege.grantor,

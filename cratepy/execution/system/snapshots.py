@@ -1,7 +1,7 @@
 """Rows of ``sys.repositories``, ``sys.snapshots`` and ``sys.snapshot_restore``.
 
-Snapshots are read from their repositories each time: other clusters may make some there, too. Users who may not administer tables of the
-cluster see snapshots only as far as they have relations that they may know of.
+Snapshots are read from their repositories each time: other clusters may make some there, too. A user sees only those tables of a
+snapshot that the user may know of. Without DDL on the cluster, a user sees only snapshots that hold such a table.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def _snapshots(view: SystemView) -> Iterator[Row]:
 
 def _complete(repository: str, head: SnapshotHead, access: Access) -> Row:
     def is_seen(name: RelationName) -> bool:
-        return access.may("DDL") or access.sees(name.schema, name.name)
+        return access.sees(name.schema, name.name)
 
     relations = [name for name in head.relations if is_seen(name)]
     parts = [part for part in head.parts if is_seen(part.name)]
@@ -84,7 +84,7 @@ def _complete(repository: str, head: SnapshotHead, access: Access) -> Row:
         "finished": head.ended_ms,
         "version": head.version,
         "state": head.state,
-        "failures": list(head.failures),
+        "failures": list(head.failures) if len(relations) == len(head.relations) else [],  # They name tables.
         "reason": None,
         "total_shards": head.total_shards,
         "include_global_state": head.has_global_state,
@@ -94,6 +94,7 @@ def _complete(repository: str, head: SnapshotHead, access: Access) -> Row:
 def _running(view: SystemView, snapshot: RunningSnapshot) -> Row:
     tables = view.state.tables
     relations = [tables[uuid].definition.name for uuid in snapshot.relations if uuid in tables]
+    has_hidden_tables = any(uuid in view.whole_state.tables and uuid not in tables for uuid in snapshot.relations)
     return {
         "id": snapshot.id,
         "name": snapshot.name,
@@ -104,7 +105,7 @@ def _running(view: SystemView, snapshot: RunningSnapshot) -> Row:
         "finished": snapshot.ended_ms,
         "state": snapshot.state,
         "failures": [],
-        "reason": snapshot.reason or None,
+        "reason": None if has_hidden_tables else snapshot.reason or None,  # It names tables.
         "total_shards": sum(len(tables[uuid].routing) for uuid in snapshot.entries if uuid in tables),
         "include_global_state": snapshot.has_global_state,
     }

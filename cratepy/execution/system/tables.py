@@ -34,6 +34,8 @@ from cratepy.model.arrow import arrow_type, to_arrow
 from cratepy.model.names import RelationName
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ScanColumn
+from cratepy.model.state import ClusterState
+from cratepy.model.types import DataType
 
 PROVIDERS: Final[Mapping[RelationName, Provider]] = {
     RelationName(schema, table): provider
@@ -71,9 +73,13 @@ class SystemTables:
     ) -> pa.RecordBatch:
         """All rows that the user may see, with the columns asked for, as fields ``c<id>``. Cost: linear in the rows of the table."""
         provider = PROVIDERS.get(table)
-        view = SystemView(
-            seen_by(context.user, local), context, lambda _: self._describe_views(local.state), local.state
-        )
+
+        def describe_views(visible: ClusterState) -> dict[RelationName, tuple[tuple[str, DataType], ...]]:
+            # A visible view may read hidden tables, so all views are compiled against the whole state.
+            described = self._describe_views(local.state)
+            return {name: found for name, found in described.items() if str(name) in visible.views}
+
+        view = SystemView(seen_by(context.user, local), context, describe_views, local.state)
         rows = [] if provider is None else list(provider(view))
         fields = [pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns]
         if not columns:
