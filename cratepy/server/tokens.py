@@ -97,22 +97,27 @@ class TokenChecker:
         return float(min(expires, _LATEST_S) - now_s)
 
     async def _key(self, issuer: str, key_id: str) -> PyJWK:
-        async with self._asking.setdefault(issuer, trio.Lock()):
-            known, now = self._keys.get(issuer), self._clock.monotonic()
-            if (
-                known is None
-                or now >= known.until
-                or (key_id not in known.by_id and now >= known.asked_at + limits.ISSUER_PAUSE_S)
-            ):
-                known = self._keys[issuer] = await self._ask(issuer, now)
-        if key_id not in known.by_id:
+        # A token with a known key does not wait for the lock, which is held for seconds while the issuer is down.
+        if self._needs_asking(issuer, key_id):
+            async with self._asking.setdefault(issuer, trio.Lock()):
+                if self._needs_asking(issuer, key_id):
+                    self._keys[issuer] = await self._ask(issuer)
+        key = self._keys[issuer].by_id.get(key_id)
+        if key is None:
             raise _unsigned()
-        return known.by_id[key_id]
+        return key
 
-    async def _ask(self, issuer: str, now: float) -> Keys:
-        """None for a while, if they cannot be read."""
+    def _needs_asking(self, issuer: str, key_id: str) -> bool:
+        known, now = self._keys.get(issuer), self._clock.monotonic()
+        if known is None or now >= known.until:
+            return True
+        return key_id not in known.by_id and now >= known.asked_at + limits.ISSUER_PAUSE_S
+
+    async def _ask(self, issuer: str) -> Keys:
+        """Fetch the issuer's keys. If that fails, the known keys stay in use for as long as their reply allowed."""
         from cratepy.server.issuers import fetch_keys  # few clients have tokens
 
+        now = self._clock.monotonic()
         try:
             with trio.fail_after(
                 2 * limits.ISSUER_WAIT_S
@@ -121,7 +126,10 @@ class TokenChecker:
             return Keys(_read(body), now, now + max(max_age_s, limits.ISSUER_PAUSE_S))
         except (OSError, ValueError, trio.TooSlowError, msgspec.DecodeError) as error:
             log.warning("the keys of the issuer of tokens %s cannot be read: %s", issuer, error or "it is too slow")
-            return Keys({}, now, now + limits.ISSUER_PAUSE_S)
+        known, now = self._keys.get(issuer), self._clock.monotonic()
+        if known is not None and known.by_id and now < known.until:
+            return Keys(known.by_id, now, known.until)
+        return Keys({}, now, now + limits.ISSUER_PAUSE_S)
 
 
 def _unsigned() -> Unauthorized:

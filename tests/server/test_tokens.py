@@ -164,6 +164,22 @@ def test_an_issuer_without_keys_is_asked_once_in_a_while(
     assert issuer.asked == 2
 
 
+def test_an_unknown_key_during_an_outage_leaves_the_known_keys(issuer: Issuer, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = FakeClock()
+    authenticator = _authenticator(issuer, clock)
+    assert _check(authenticator, _token(issuer))[0] == "ann"
+    monkeypatch.setattr(limits, "ISSUER_BYTES_MAX", 10)
+    clock.advance(limits.ISSUER_PAUSE_S)
+    for _ in range(2):
+        with pytest.raises(Unauthorized):
+            _check(authenticator, _token(issuer, key="unknown"))
+        assert _check(authenticator, _token(issuer))[0] == "ann"
+    assert issuer.asked == 2
+    clock.advance(60)
+    with pytest.raises(Unauthorized, match="has not signed it"):
+        _check(authenticator, _token(issuer))
+
+
 @pytest.mark.parametrize("reply", [b"no http", b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{", b""])
 def test_an_issuer_that_breaks_off(reply: bytes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
