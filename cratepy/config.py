@@ -101,6 +101,8 @@ class NodeConfig:
     auth: Mapping[str, Any] = field(default_factory=dict)
     #: Who an HTTP request without credentials is from.
     auth_trust_http_default_user: str = "crate"
+    #: Further host names under which a browser is trusted; ``*`` in a name stands for any text.
+    auth_trust_http_allowed_hosts: tuple[str, ...] = ()
     #: Settings below ``gateway.`` that were given: fields of ``GatewayOptions``.
     gateway: Mapping[str, Any] = field(default_factory=dict)
     cluster_no_master_block: str = ""
@@ -456,6 +458,7 @@ _READERS: Final[dict[str, tuple[str, Any]]] = {
     "node.master": ("node_master", _boolean),
     "node.data": ("node_data", _boolean),
     "auth.trust.http_default_user": ("auth_trust_http_default_user", _text),
+    "auth.trust.http_allowed_hosts": ("auth_trust_http_allowed_hosts", _names),
     "cluster.no_master_block": ("cluster_no_master_block", _no_master_block),
     "discovery.zen.no_master_block": ("cluster_no_master_block", _no_master_block),
     "cluster.bootstrap_expect": ("cluster_bootstrap_expect", _count),

@@ -715,6 +715,11 @@ EXTERNAL_THREADS_MAX: Final = 16
 #: For a connection to another server, and for each piece of a file from there.
 REMOTE_TIMEOUT_S: Final = 30.0
 REDIRECTS_MAX: Final = 5
+#: Connections that one object store has open through its proxy, and the bytes that the proxy copies at a time.
+STORE_CONNECTIONS_MAX: Final = 256
+STORE_RELAY_BYTES: Final = MIB
+#: The request line or status line and the headers that are exchanged with an HTTP proxy.
+PROXY_HEAD_BYTES_MAX: Final = 64 * KIB
 #: A Parquet file that has to be fetched whole, because its server gives no ranges.
 DOWNLOAD_BYTES_MAX: Final = 16 * 1024 * MIB
 #: COPY statements that go on while no client waits for them.
@@ -724,6 +729,11 @@ COPY_NOTICE_S: Final = 2.0
 #: Rows that are fetched from another database at once, and connections of a node to such databases.
 FOREIGN_BATCH_ROWS: Final = 10_000
 FOREIGN_CONNECTIONS_MAX: Final = 32
+#: A batch of rows from another database ends early when it has this size. One message from there has at most the other.
+FOREIGN_BATCH_BYTES: Final = 4 * MIB
+FOREIGN_MESSAGE_BYTES_MAX: Final = 256 * MIB
+#: Rounds of password hashing that another database may ask for.
+FOREIGN_SCRAM_ITERATIONS_MAX: Final = 2_000_000
 #: Conditions with more constants are tested here.
 FOREIGN_PARAMETERS_MAX: Final = 10_000
 #: A blob is stored in rows of this size. It is part of the format on disk.

@@ -15,6 +15,8 @@ import hmac
 import secrets
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
+from fnmatch import fnmatchcase
+from ipaddress import ip_address
 from typing import Final
 
 import trio
@@ -52,6 +54,7 @@ class Authenticator:
         rules: Sequence[Rule] | None = DEFAULT_RULES,
         cluster_uuid: Callable[[], str] = str,
         http_default_user: str = SUPERUSER,
+        own_hosts: Sequence[str] = (),
     ) -> None:
         self._roles = roles
         self._clock = clock
@@ -59,6 +62,8 @@ class Authenticator:
         self._cluster_uuid = cluster_uuid
         #: Who an HTTP request without credentials is from.
         self.http_default_user = http_default_user
+        #: The names of this node under which a browser is trusted.
+        self._own_hosts = ("localhost", "*.localhost", *(host.lower().removesuffix(".") for host in own_hosts))
         self.refused_logins = RefusedLogins(clock)
         self._tokens = TokenChecker(roles=roles, clock=clock, cluster_uuid=cluster_uuid)
         self._failures: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
@@ -88,6 +93,20 @@ class Authenticator:
             f'No rule of auth.host_based lets in user "{client.user}" from {client.address or "this machine"} by {client.protocol}'
         )
 
+    def trusts_browser_at(self, host: str) -> bool:
+        """Return whether the method ``trust`` applies to a browser that asks for this host; "" is no browser.
+
+        The owner of any other name can point it at this node (DNS rebinding), and a page of that name would then be
+        trusted like the person who opened it. An IP address cannot be pointed elsewhere.
+        """
+        if not host or any(fnmatchcase(host, own) for own in self._own_hosts):
+            return True
+        try:
+            ip_address(host)
+        except ValueError:
+            return False
+        return True
+
     async def trust(self, client: Client) -> str:
         """The user, who need prove nothing. Raises Unauthorized if there is none of that name."""
         if client.user == SUPERUSER:
@@ -103,14 +122,16 @@ class Authenticator:
             raise await self._refused(client)
         return await self.trust(client)
 
-    async def check_token(self, token: str, address: str, *, is_encrypted: bool) -> tuple[str, float]:
+    async def check_token(
+        self, token: str, address: str, *, is_encrypted: bool, browser_host: str = ""
+    ) -> tuple[str, float]:
         """The user of a token, and for how many seconds it is good. Raises Unauthorized."""
         role = self._tokens.claimed_user(token)
         client = Client(user=role.name, address=address, protocol="http", is_encrypted=is_encrypted)
         match await self.method(client):
-            case "trust":
+            case "trust" if self.trusts_browser_at(browser_host):
                 return await self.trust(client), float("inf")
-            case "jwt":
+            case "trust" | "jwt":
                 return role.name, await self._tokens.check(token, role)
             case method:
                 raise Unauthorized(f'User "{role.name}" has to log in by {method}, not by a token')

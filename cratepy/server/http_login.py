@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 
 from cratepy.errors import NotJoined, Unauthorized
 from cratepy.model.roles import Role
+from cratepy.protocols.http.requests import browser_host
 from cratepy.server.authentication import Authenticator
 from cratepy.server.host_based import Client
 from cratepy.server.session import SessionServices
@@ -31,45 +32,49 @@ class HttpLogin:
         self._services = services
         self._authenticator = authenticator
         self._on_login = on_login
-        #: The credentials that were right last, the roles they were checked with, who they are, and until when.
-        self._admitted: tuple[str | None, Mapping[str, Role], str, float] | None = None
+        #: The credentials and the browser's host that were admitted last, the roles then, the user, and until when.
+        self._admitted: tuple[tuple[str | None, str], Mapping[str, Role], str, float] | None = None
 
     async def user(self, headers: Mapping[str, str]) -> str:
         """Who the request is from. Raises Unauthorized, and NotJoined as long as users are not known."""
         if not self._services.cluster.is_joined and "authorization" in headers:
             raise NotJoined("node has not joined the cluster yet")
-        header, roles = headers.get("authorization"), self._services.cluster.state.roles
+        claim, roles = (headers.get("authorization"), browser_host(headers)), self._services.cluster.state.roles
         admitted, now = self._admitted, self._services.clock.monotonic()
-        if admitted is None or admitted[0] != header or admitted[1] is not roles or now >= admitted[3]:
+        if admitted is None or admitted[0] != claim or admitted[1] is not roles or now >= admitted[3]:
             self._admitted = None
-            user, seconds = await self._log_in(header)
-            self._admitted = admitted = header, roles, user, now + seconds
+            user, seconds = await self._log_in(*claim)
+            self._admitted = admitted = claim, roles, user, now + seconds
             self._on_login()
         return admitted[2]
 
-    async def _log_in(self, header: str | None) -> tuple[str, float]:
+    async def _log_in(self, header: str | None, host: str) -> tuple[str, float]:
         """The user, and for how many seconds the credentials are good. Raises Unauthorized."""
         client = self._client
         scheme, _, token = (header or "").partition(" ")
         if scheme.lower() == "bearer":
             return await self._authenticator.check_token(
-                token.strip(), client.peer_address, is_encrypted=client.is_encrypted
+                token.strip(), client.peer_address, is_encrypted=client.is_encrypted, browser_host=host
             )
         name, password = self._credentials(header)
         if header is None and client.certified_name is not None:
             name = client.certified_name
         claim = Client(user=name, address=client.peer_address, protocol="http", is_encrypted=client.is_encrypted)
-        return await self._proven(claim, password), float("inf")
+        return await self._proven(claim, password, host=host), float("inf")
 
-    async def _proven(self, claim: Client, password: str | None) -> str:
+    async def _proven(self, claim: Client, password: str | None, *, host: str) -> str:
         match await self._authenticator.method(claim):
-            case "trust":
+            case "trust" if self._authenticator.trusts_browser_at(host):
                 return await self._authenticator.trust(claim)
+            case "trust" if not password:
+                raise Unauthorized(
+                    f'A browser needs a password at "{host}", because auth.trust.http_allowed_hosts does not name it'
+                )
             case "cert":
                 return await self._authenticator.check_certificate(claim, self._client.certified_name)
             case "password" if password is None:
                 raise Unauthorized("This server wants a user and a password")
-            case "password":
+            case "password" | "trust":
                 return await self._authenticator.check_password(claim, password)
             case method:
                 raise Unauthorized(f'User "{claim.user}" has to log in by {method}, with a Bearer token')

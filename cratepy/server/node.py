@@ -117,6 +117,19 @@ def _refusal(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
     return found
 
 
+def _own_hosts(config: NodeConfig) -> tuple[str, ...]:
+    """Return the machine's name and every name that the settings give to this node."""
+    return (
+        os.uname().nodename,
+        config.network_host,
+        config.network_bind_host,
+        config.network_publish_host,
+        config.http_bind_host,
+        str(config.given.get("http.publish_host", "")),
+        *config.auth_trust_http_allowed_hosts,
+    )
+
+
 def _bind_host(config: NodeConfig) -> str:
     return config.network_bind_host or config.network_host
 
@@ -296,6 +309,7 @@ class _Node:
             rules=self._rules,
             cluster_uuid=lambda: self._cluster.state.coordination.cluster_uuid,
             http_default_user=self._config.auth_trust_http_default_user,
+            own_hosts=_own_hosts(self._config),
         )
         http = HttpServer(
             services,

@@ -215,6 +215,27 @@ def is_forged(headers: Mapping[str, str]) -> bool:
     return "origin" in headers and headers["origin"].partition("://")[2] != headers.get("host")
 
 
+def browser_host(headers: Mapping[str, str]) -> str:
+    """Return the host name, without its port, under which a browser sent the request. Other clients give "".
+
+    A browser adds Origin to every request but GET and HEAD. A page can keep Referer off those two and change
+    User-Agent, but it cannot remove Accept-Language (the Fetch standard, "HTTP-network-or-cache fetch").
+    PowerShell calls itself Mozilla, and the fetch of Node.js sends Accept-Language beside a lone Sec-Fetch-Mode.
+    """
+    agent = headers.get("user-agent", "")
+    is_browser = (
+        "origin" in headers
+        or "sec-fetch-site" in headers
+        or "referer" in headers
+        or (agent.startswith("Mozilla/") and "PowerShell" not in agent)
+        or ("accept-language" in headers and headers.keys().isdisjoint(("content-length", "sec-fetch-mode")))
+    )
+    if not is_browser:
+        return ""
+    host = headers.get("host", "").strip().lower()
+    return host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0].removesuffix(".")
+
+
 def _target(url: bytes) -> tuple[str, str]:
     """Path and query of a request's target, which is one of the forms of RFC 9112, 3.2: ``/path?query``, a whole URL, or ``*``."""
     if not url.startswith((b"/", b"*")):
