@@ -1,69 +1,104 @@
-"""``python -m tests.fuzz``: random statements until the count is reached or enough of them have failed."""
+"""``python -m tests.fuzz``: compares random statements with PostgreSQL, and reports every kind of difference at the end."""
 
 from __future__ import annotations
 
 import argparse
 import contextlib
-import glob
+import multiprocessing
+import os
 import signal
 import sys
-import tempfile
 import time
+from collections import Counter
 from collections.abc import Iterator
-from pathlib import Path
+from dataclasses import dataclass, field
+from multiprocessing.connection import Connection
 
-from benchmarks.common import postgres_server
-from demo.processes import Cluster
-from tests.fuzz.checking import Checker
-from tests.fuzz.databases import SHARDS, open_ours, open_postgres
+from tests.fuzz.checking import GRAMMARS, SEEDS_PER_TABLES, Failure
+from tests.fuzz.servers import open_checker, postgres_dsn
 
-FAILURES_MAX = 10
-PROGRESS_EVERY = 500
+PROGRESS_EVERY = 5_000
+SEEDS_SHOWN = 8
+
+
+@dataclass
+class Report:
+    """What one worker, or all of them, have found."""
+
+    counts: Counter[str] = field(default_factory=Counter)
+    failures: list[Failure] = field(default_factory=list)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="of the first statement; each has its own")
     parser.add_argument("--queries", type=int, default=10_000)
-    parser.add_argument("--failures", type=int, default=FAILURES_MAX, help="end after so many")
+    parser.add_argument("--grammar", choices=GRAMMARS, default="both")
+    parser.add_argument("--workers", type=int, default=os.cpu_count(), help="processes, each with nodes of its own")
+    parser.add_argument("--nodes", type=int, default=1, help="the size of each cluster")
+    parser.add_argument("--shrink", type=int, default=30, help="how many differences each worker makes smaller")
     parser.add_argument("--seconds", type=float, default=float("inf"), help="end after this time")
-    parser.add_argument("--ours", metavar="DSN", help="a node that runs already")
+    parser.add_argument("--ours", metavar="DSN", help="a node that runs already; implies one worker")
     options = parser.parse_args()
+    options.workers = 1 if options.ours else max(1, min(options.workers, options.queries // SEEDS_PER_TABLES))
     # As Ctrl-C: the servers are stopped on the way out.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
-    asked, failed, started = 0, 0, time.monotonic()
-    with checker(options.ours) as checking:
-        for seed in range(options.seed, options.seed + options.queries):
-            if time.monotonic() - started > options.seconds or failed >= options.failures:
-                break
-            if (failure := checking.check(seed)) is not None:
-                failed += 1
-                print(failure, end="\n\n", flush=True)
-            asked += 1
-            if asked % PROGRESS_EVERY == 0:
-                print(f"… {asked} after {time.monotonic() - started:.0f} s", flush=True)
-    print(f"{asked} queries from seed {options.seed}: {failed} failed", flush=True)
-    return 1 if failed else 0
+    started, total = time.monotonic(), Report()
+    with postgres_dsn() as postgres, contextlib.ExitStack() as stack:
+        if postgres is None:
+            print("no PostgreSQL here (apt-get install -y postgresql): answers are compared with each other only")
+        pipes = [stack.enter_context(_start_worker(number, options, postgres)) for number in range(options.workers)]
+        for pipe in pipes:
+            report = pipe.recv()
+            total.counts += report.counts
+            total.failures += report.failures
+    _print_failures(total.failures, options)
+    counts = ", ".join(f"{count} {name}" for name, count in total.counts.items())
+    print(f"From seed {options.seed}, in {time.monotonic() - started:.0f} s: {counts}; {len(total.failures)} failed")
+    return 1 if total.failures else 0
 
 
 @contextlib.contextmanager
-def checker(dsn: str | None = None) -> Iterator[Checker]:
-    """Over a node and a PostgreSQL of its own."""
-    with contextlib.ExitStack() as stack:
-        if dsn is None:
-            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="fuzz-"))
-            node = stack.enter_context(Cluster(Path(directory), size=1)).nodes[0]
-            dsn = f"host=127.0.0.1 port={node.psql_port} user=crate"
-        postgres = None
-        if glob.glob("/usr/lib/postgresql/*/bin/initdb"):
-            postgres = open_postgres(stack.enter_context(postgres_server()).dsn)
-            stack.callback(postgres.connection.close)
-        else:
-            print("no PostgreSQL here (apt-get install -y postgresql): answers are compared with each other only")
-        ours = [open_ours(dsn, shards) for shards in SHARDS]
-        for database in ours:
-            stack.callback(database.connection.close)
-        yield Checker(ours, postgres)
+def _start_worker(number: int, options: argparse.Namespace, postgres: str | None) -> Iterator[Connection]:
+    """Yields the pipe on which the worker sends its report."""
+    receiving, sending = multiprocessing.Pipe(duplex=False)
+    process = multiprocessing.get_context("fork").Process(target=_work, args=(number, options, postgres, sending))
+    process.start()
+    sending.close()
+    try:
+        yield receiving
+    finally:
+        process.terminate()
+        process.join()
+
+
+def _work(number: int, options: argparse.Namespace, postgres: str | None, pipe: Connection) -> None:
+    """Checks the worker's share of the seeds. Seeds that use the same tables go to the same worker."""
+    seeds = range(options.seed, options.seed + options.queries)
+    own = (seed for seed in seeds if seed // SEEDS_PER_TABLES % options.workers == number)
+    started, failures = time.monotonic(), []
+    with open_checker(postgres, name=f"fuzz_{number}", nodes=options.nodes, ours=options.ours) as checker:
+        for done, seed in enumerate(own, 1):
+            if time.monotonic() - started > options.seconds:
+                break
+            if failure := checker.check(seed, options.grammar, shrinks=len(failures) < options.shrink):
+                failures.append(failure)
+                print(f"seed {seed}: {failure.kind}", flush=True)
+            if done % PROGRESS_EVERY == 0:
+                print(f"worker {number}: {done} statements in {time.monotonic() - started:.0f} s", flush=True)
+    pipe.send(Report(checker.counts, failures))
+
+
+def _print_failures(failures: list[Failure], options: argparse.Namespace) -> None:
+    """Prints the shortest statement of each kind, and the seeds of the others."""
+    kinds: dict[str, list[Failure]] = {}
+    for failure in sorted(failures, key=lambda failure: len(failure.statement)):
+        kinds.setdefault(failure.kind, []).append(failure)
+    for kind, found in kinds.items():
+        seeds = ", ".join(str(failure.seed) for failure in found[:SEEDS_SHOWN])
+        print(f"\n{len(found)} × {kind} (seeds {seeds})\n{found[0]}")
+        arguments = f"--grammar {options.grammar} --nodes {options.nodes}"
+        print(f'  again: make fuzz SEED={found[0].seed} QUERIES=1 ARGS="{arguments}"')
 
 
 if __name__ == "__main__":

@@ -3,20 +3,33 @@
 from __future__ import annotations
 
 import random
+import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from cratepy.model.access_paths import AccessPath
 from tests.corpus.ways import READ_STEPS
 from tests.fuzz.databases import Database, Refused, Rows, fill
 from tests.fuzz.differences import is_meant
 from tests.fuzz.marks import plain, smaller
+from tests.fuzz.nesting import NestedQueries
 from tests.fuzz.queries import SORTED, Queries
 from tests.fuzz.rewriting import AS_IT_IS, forms
 from tests.fuzz.tables import NAMES, random_rows
 
 #: Statements over the same tables: making them costs as much as some queries.
 SEEDS_PER_TABLES = 200
+#: "expressions" is the grammar of ``queries``, "nested" that of ``nesting``; "both" alternates between them.
+GRAMMARS = ("both", "nested", "expressions")
 _SMALLER_TRIES_MAX = 400
+_WRITE_SHARE = 0.04
+_ERROR = " fails: "
+_WRITE = re.compile(r"\b(INSERT|UPDATE|DELETE) ")
+#: Wrong answers are taken to be of one kind if their smallest statements have the same of these words.
+_FEATURES = re.compile(
+    r"\b(?:INSERT|UPDATE|DELETE|WITH|DISTINCT|GROUP BY|JOIN|UNION|INTERSECT|EXCEPT|OVER|RANGE|GROUPS|LIMIT|OFFSET|dbl)\b"
+)
 
 
 @dataclass(frozen=True)
@@ -27,17 +40,23 @@ class Comparison:
     other: Database
     form: str = AS_IT_IS
 
-    def difference(self, text: str) -> str | None:
-        """What is wrong, or None; also if the reference refuses the statement, which then means nothing."""
-        statement = plain(text)
+    def difference(self, text: str, counts: Counter[str] | None = None) -> str | None:
+        """What is wrong, or None; also if the reference refuses the statement, which then means nothing.
+
+        The outcome is added to ``counts``, so that a run can tell how many statements were really compared.
+        """
+        statement, counts = plain(text), Counter() if counts is None else counts
         try:
             wanted = answer(self.database, statement)
         except Refused as error:
-            return f"{self.database.name}: {error}" if "internal error" in str(error) else None
+            counts["refused by the reference"] += 1
+            return f"{self.database.name}{_ERROR}{error}" if "internal error" in str(error) else None
         try:
             found = answer(self.other, self.form.replace(AS_IT_IS, statement))
         except Refused as error:
-            return None if is_meant(str(error)) else f"{self.other.name}: {error}"
+            counts["refused by cratepy"] += 1
+            return None if is_meant(str(error)) else f"{self.other.name}{_ERROR}{error}"
+        counts["answers compared" if wanted else "empty answers compared"] += 1
         if not statement.endswith(SORTED) or self.form != AS_IT_IS:
             wanted, found = sorted(wanted, key=repr), sorted(found, key=repr)
         if wanted == found:
@@ -47,9 +66,10 @@ class Comparison:
 
 def answer(database: Database, statement: str) -> Rows:
     """The rows of a query, or what a write makes of the table it writes to."""
-    if not statement.startswith(("INSERT", "UPDATE", "DELETE")):
+    if not _WRITE.search(statement):
         return database.read(statement)
-    for write in ("DELETE FROM written", "INSERT INTO written SELECT * FROM t1", statement):
+    database.do("DELETE FROM written")
+    for write in ("INSERT INTO written SELECT * FROM t1", statement):
         database.do(write)
         database.refresh("written")
     return database.read("SELECT * FROM written")
@@ -62,67 +82,95 @@ class Failure:
     statement: str
     form: str
     rows: Sequence[str]
+    is_shrunk: bool = True
+
+    @property
+    def kind(self) -> str:
+        """A short text that is the same for failures that probably have one cause."""
+        if _ERROR in self.difference:
+            return "error: " + re.sub(r"\d+", "N", self.difference.partition(_ERROR)[2].replace("\n", " "))[:120]
+        if not self.is_shrunk:
+            return "wrong rows, not made smaller"
+        return "wrong rows: " + ", ".join(sorted(set(_FEATURES.findall(self.statement))))
 
     def __str__(self) -> str:
         asked = "" if self.form == AS_IT_IS else f"\n  asked as {self.form}"
         rows = "".join(f"\n  {row};" for row in self.rows)
-        return f"seed {self.seed}:{rows}\n  {self.statement}{asked}\n  {self.difference}\n  again: make fuzz SEED={self.seed} QUERIES=1"
+        return f"seed {self.seed}:{rows}\n  {self.statement}{asked}\n  {self.difference}"
 
 
 class Checker:
-    """``ours`` differ in how the tables are stored; ``postgres`` is the reference if it is there."""
+    """``ours`` differ in how the tables are stored and read; ``postgres`` is the reference if it is there."""
 
     def __init__(self, ours: Sequence[Database], postgres: Database | None) -> None:
         self.ours = ours
         self.postgres = postgres
         self.databases = [*ours, *([postgres] if postgres else [])]
+        #: The number of statements, and the outcomes of their comparisons.
+        self.counts: Counter[str] = Counter()
         self._tables = -1
+        self._kinds_seen: set[str] = set()
 
-    def check(self, seed: int) -> Failure | None:
-        """Make the statement of this seed and ask it everywhere."""
+    def check(self, seed: int, grammar: str = "both", *, shrinks: bool = True) -> Failure | None:
+        """Makes the statement of this seed and compares its answers."""
+        self.counts["statements"] += 1
         if self._tables != seed // SEEDS_PER_TABLES:
-            self._tables = seed // SEEDS_PER_TABLES
-            fill(self.databases, random_rows(random.Random(self._tables)))
-            # The last of ours goes without some of its shorter ways to an answer.
-            closed = random.Random(self._tables).choice(READ_STEPS)
-            self.ours[-1].do(f"SET closed_access_paths = '{', '.join(closed)}'")
+            self._fill(seed // SEEDS_PER_TABLES)
         chance = random.Random(seed)
-        queries = Queries(chance)
-        if chance.random() < 0.04:
+        is_nested = grammar == "nested" or (grammar == "both" and seed % 2 == 1)
+        queries = NestedQueries(chance) if is_nested else Queries(chance)
+        if chance.random() < _WRITE_SHARE:
             text, templates = queries.write("written"), []
         else:
             text, kinds = queries.statement()
-            templates = [] if self.postgres and seed % 5 else [forms(chance, kinds)]
+            templates = [] if self.postgres and (is_nested or seed % 5) else [forms(chance, kinds)]
         for comparison in self._comparisons(seed, templates):
-            if comparison.difference(text) is not None:
-                return self._smallest(seed, comparison, text)
+            if (difference := comparison.difference(text, self.counts)) is not None:
+                if shrinks:
+                    return self._smallest(seed, comparison, text, difference)
+                return Failure(seed, difference, plain(text), comparison.form, (), is_shrunk=False)
         return None
 
+    def _fill(self, number: int) -> None:
+        """Fills the tables, and closes some access paths in all sessions but the first.
+
+        These sessions always use the engine: tables as small as ours would often go to the executor in Python.
+        """
+        self._tables = number
+        fill(self.databases, random_rows(random.Random(number)))
+        chance = random.Random(number)
+        for database in self.ours[1:]:
+            closed = {AccessPath.FEW_ROWS, *chance.choice(READ_STEPS)}
+            database.do(f"SET closed_access_paths = '{', '.join(sorted(closed))}'")
+
     def _comparisons(self, seed: int, templates: Sequence[str]) -> Iterator[Comparison]:
-        ours = self.ours[seed % len(self.ours)]
+        ours = self.ours[seed // 2 % len(self.ours)]
         if self.postgres:
             yield Comparison(self.postgres, ours)
         else:
-            yield Comparison(self.ours[0], self.ours[1])
+            yield Comparison(self.ours[0], self.ours[-1 if ours is self.ours[0] else self.ours.index(ours)])
         for template in templates:
             yield Comparison(ours, ours, template)
 
     # --- making a failure smaller ------------------------------------------------------------------------------------
 
-    def _smallest(self, seed: int, comparison: Comparison, text: str) -> Failure:
-        rows = random_rows(random.Random(self._tables))
+    def _smallest(self, seed: int, comparison: Comparison, text: str, difference: str) -> Failure:
+        """Shrinks the statement, and for the first failure of a kind the tables too, which takes much longer."""
         text = self._smaller_text(comparison, text)
-        for row in list(rows):
-            fewer = [one for one in rows if one != row]
-            fill(self.databases, fewer)
-            if comparison.difference(text) is not None:
-                rows = fewer
-        fill(self.databases, rows)
-        text = self._smaller_text(comparison, text)
-        difference = comparison.difference(text) or "the difference does not come back"
-        self._tables = -1
-        used = [f"INSERT INTO {name} VALUES {row}" for name, row in rows if name in plain(text) or name == NAMES[0]]
-        return Failure(seed, difference, plain(text), comparison.form, used)
+        difference = comparison.difference(text) or f"{difference}\n  (the difference does not come back)"
+        names = {name for name in NAMES if name in plain(text)} | ({NAMES[0]} if _WRITE.search(text) else set())
+        rows = [(name, row) for name, row in random_rows(random.Random(self._tables)) if name in names]
+        kind = Failure(seed, difference, plain(text), comparison.form, ()).kind
+        if kind not in self._kinds_seen:
+            self._kinds_seen.add(kind)
+            self._tables = -1
+            for row in list(rows):
+                fewer = [one for one in rows if one != row]
+                fill([comparison.database, comparison.other], fewer)
+                if (found := comparison.difference(text)) is not None:
+                    rows, difference = fewer, found
+        inserts = [f"INSERT INTO {name} VALUES {row}" for name, row in rows]
+        return Failure(seed, difference, plain(text), comparison.form, inserts)
 
     def _smaller_text(self, comparison: Comparison, text: str) -> str:
         tries = 0

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
+from pathlib import Path
 from typing import Any, Final
 
 import psycopg
@@ -14,6 +16,10 @@ import psycopg
 from tests.fuzz import tables
 
 SHARDS: Final = (1, 4)
+_EXCEPTION: Final = re.compile(
+    r"^(?!.*internal error in job)[\w.]*(?:Error|Exception)\b.*(?:\ncaused by\n.*)*", re.MULTILINE
+)
+_LOG_TAIL_CHARS: Final = 50_000
 Rows = list[tuple[Any, ...]]
 
 
@@ -30,6 +36,8 @@ class Database:
     #: SQL that a mutant replaces on its way; see ``test_fuzz``.
     mutation: tuple[str, str] = ("", "")
     is_ours: bool = True
+    #: The logs of the nodes. They name the cause of an internal error, which the client is not told.
+    logs: Sequence[Path] = ()
     _answers: dict[str, Rows] = field(default_factory=dict)
 
     def read(self, sql: str) -> Rows:
@@ -54,7 +62,14 @@ class Database:
                 raise  # The server is gone: nothing after this would mean anything.
             raise Refused(str(error)) from None
         except psycopg.Error as error:
-            raise Refused(str(error)) from None
+            raise Refused(self._with_cause(str(error))) from None
+
+    def _with_cause(self, message: str) -> str:
+        """Replaces the job's id in the message of an internal error by the last exception in the logs."""
+        if "internal error" not in message:
+            return message
+        causes = [cause for log in self.logs for cause in _EXCEPTION.findall(log.read_text()[-_LOG_TAIL_CHARS:])]
+        return f"internal error: {causes[-1] if causes else 'see the log'}"
 
     def refresh(self, *names: str) -> None:
         if self.is_ours:
@@ -72,19 +87,22 @@ def comparable(value: Any) -> Any:
     return value
 
 
-def open_ours(dsn: str, shards: int) -> Database:
+def open_ours(dsn: str, shards: int, logs: Sequence[Path] = ()) -> Database:
     """With tables of so many shards, in a schema of their own."""
-    database = Database(f"cratepy with {shards} shards", psycopg.connect(dsn, autocommit=True))
+    database = Database(f"cratepy with {shards} shards", psycopg.connect(dsn, autocommit=True, prepare_threshold=None))
+    database.logs = logs
     database.do(f"SET search_path TO shards_{shards}")
-    _create_tables(database, f" CLUSTERED INTO {shards} SHARDS WITH (number_of_replicas = 0, refresh_interval = 0)")
+    database.do("SET statement_timeout = '60s'")
+    settings = "number_of_replicas = 0, refresh_interval = 0, \"translog.durability\" = 'ASYNC'"
+    _create_tables(database, f" CLUSTERED INTO {shards} SHARDS WITH ({settings})")
     return database
 
 
-def open_postgres(dsn: str) -> Database:
+def open_postgres(dsn: str, name: str) -> Database:
     """In a database of its own, whose texts sort by code point as ours do."""
     with psycopg.connect(dsn, autocommit=True) as connection:
-        connection.execute("CREATE DATABASE fuzz TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C.UTF-8'")
-    connection = psycopg.connect(f"{dsn} dbname=fuzz", autocommit=True)
+        connection.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C.UTF-8'")
+    connection = psycopg.connect(f"{dsn} dbname={name}", autocommit=True)
     connection.execute(
         "SET TimeZone = 'UTC'; SET statement_timeout = '5s'; SET jit = off; SET synchronous_commit = off"
     )

@@ -164,6 +164,9 @@ class Expressions:
         def of(wanted: str) -> str:
             return self.one(wanted, scope, depth)
 
+        def finite() -> str:
+            return f"least(greatest({of('double')}, -9), 9)"
+
         return self.chance.choice(
             (
                 lambda: f"({of('integer')} {self.chance.choice('+-*')} {of('integer')})",
@@ -176,7 +179,7 @@ class Expressions:
                 lambda: f"CAST(CAST({of('integer')} AS TEXT) AS INTEGER)",
                 lambda: f"CAST(EXTRACT({self.chance.choice(_FIELDS)} FROM {of('timestamp')}) AS INTEGER)",
                 lambda: f"({of('integer')} {self.chance.choice('&|#')} {of('integer')})",
-                lambda: f"CAST({self.chance.choice(('floor', 'ceil', 'sign'))}({of('double')}) AS INTEGER)",
+                lambda: f"CAST({self.chance.choice(('floor', 'ceil', 'sign'))}({finite()}) AS INTEGER)",
                 lambda: f"ascii({of('text')})",
                 lambda: f"position({self.chance.choice(VALUES['text'])} IN {of('text')})",
             )

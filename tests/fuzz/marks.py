@@ -21,6 +21,7 @@ CONSTANTS: Final = {
     "text": ("'a'", "NULL"),
     "boolean": ("TRUE", "FALSE", "NULL"),
     "timestamp": ("CAST('2024-02-29' AS TIMESTAMP)", "NULL"),
+    "source": ("t1", "t2", "t3"),
 }
 _MARK: Final = re.compile(r"⟦([\w?]+):|⟧")
 

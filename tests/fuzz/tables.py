@@ -19,11 +19,15 @@ COLUMNS: Final = {
 }
 #: Kind → the name of its type.
 TYPES: Final = {kind: declared.split(" PRIMARY")[0] for kind, declared in COLUMNS.values()}
+SPECIAL_FLOATS: Final = ("NaN", "Infinity", "-Infinity", "-0.0")
 #: Kind → constants, as SQL.
 VALUES: Final = {
     "integer": ("-3", "-1", "0", "1", "2", "3", "7"),
     "bigint": ("-9223372036854775807", "-1", "0", "1", "2", "2147483648", "9223372036854775807"),
-    "double": ("-1000000000.0", "-0.25", "0.0", "0.5", "1.0", "2.25"),
+    "double": (
+        *("-1000000000.0", "-0.25", "0.0", "0.5", "1.0", "2.25"),
+        *(f"CAST('{text}' AS DOUBLE PRECISION)" for text in SPECIAL_FLOATS),
+    ),
     "numeric": tuple(
         f"CAST({number} AS NUMERIC(12, 2))" for number in ("-1.5", "0", "0.01", "1", "2.25", "1000000000")
     ),
@@ -41,11 +45,17 @@ VALUES: Final = {
     ),
 }
 NAMES: Final = ("t1", "t2", "t3")
+#: A table has at most this many rows, and its ids are less.
+ROWS_MAX: Final = 12
 
 
 def random_rows(chance: random.Random) -> list[tuple[str, str]]:
     """(table, row) of all tables."""
-    return [(name, _row(chance, key)) for name in NAMES for key in range(chance.choice((0, 1, 4, 7, 7, 7, 10, 10, 10)))]
+    sizes = (0, 1, 4, *(7, 10, 10, ROWS_MAX, ROWS_MAX) * 4)
+    rows = [(name, _row(chance, key)) for name in NAMES for key in range(chance.choice(sizes))]
+    # Rows that are stored in the order of their ids would hide a missing sort.
+    chance.shuffle(rows)
+    return rows
 
 
 def _row(chance: random.Random, key: int) -> str:
