@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
+from cratepy.execution.engine.expressions import opaque
 from cratepy.execution.engine.inputs import ROW_MARKER, EngineInput, FragmentInput, ParquetFiles, Series, unread_bytes
 from cratepy.execution.engine.kernels import Notes
 from cratepy.execution.engine.layout import BATCH_ROWS, LONG_BATCH_ROWS, NARROW_BATCH_ROWS, ONE_PARTITION_ROWS_MAX
@@ -87,4 +88,6 @@ def _series_sql(series: Series, check: str) -> str:
     rows = f"SELECT value FROM generate_series({series.first}, {last}, {series.step}) AS s(value)"
     if not is_safe:
         rows += f" UNION ALL SELECT CAST('{series.last}' AS BIGINT)"
-    return f"SELECT arrow_cast(value, '{kind}') AS c{column.id} FROM ({rows}) AS s(value) WHERE {check}(value)"
+    # The engine knows the order of its series, and must not: see ``render``.
+    value = opaque(f"arrow_cast(value, '{kind}')")
+    return f"SELECT {value} AS c{column.id} FROM ({rows}) AS s(value) WHERE {check}(value)"

@@ -5,7 +5,9 @@ to (:class:`~cratepy.execution.engine.expressions.Text`). A module of its own be
 EXPLAIN, and the best-tested surface it has.
 
 The engine forgets the order of a subquery, so a sort is carried outwards (see :class:`_Select`) until something above it
-makes the order meaningless. ::
+makes the order meaningless. The engine also draws wrong conclusions from the orders that it knows of, and those rules cannot
+be switched off. So no operator is shown the order of its input: limits, windows and merge joins hand their columns on
+through ``opaque`` (docs/decisions/0033-engine-rules.md). ::
 
     Limit 3 ← Sort [#5 DESC] ← Aggregation [#4] [#5 count(*)] ← Filter ← Scan
 
@@ -28,10 +30,11 @@ from cratepy.execution.engine.expressions import Text, conditions_text, joined, 
 from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.trees import column_of, constant_columns, largest_id, nodes, passing, with_key_columns
+from cratepy.execution.engine.window_groups import group_by_sort
 from cratepy.execution.engine.window_memory import input_check
 from cratepy.functions.engine_casts import arrow_cast
 from cratepy.functions.evaluate import NO_COLUMNS, value_of
-from cratepy.model.expressions import Aggregate, Column, Expression, SortKey, Window, operands
+from cratepy.model.expressions import Aggregate, Column, Expression, SortKey, operands
 from cratepy.model.relations import (
     Aggregation,
     Apply,
@@ -94,6 +97,8 @@ class _Select:
     offset: int = 0
     #: The SELECT that the source is, if it is one that gives the columns as they are.
     whole: str = ""
+    #: Whether the engine can see a limit or an order in the source, which has to be hidden from the next operator.
+    exposes_order: bool = False
 
     @property
     def is_filtered(self) -> bool:
@@ -168,7 +173,20 @@ class Renderer:
         """Returns a new block that reads the given one and has its order."""
         inner = self._select_sort_keys(select)
         source = self._nested(inner if inner.is_limited else replace(inner, order=()))
-        return _Select(source=source, columns=select.columns, order=inner.order)
+        exposes_order = select.exposes_order or select.is_limited
+        return _Select(source=source, columns=select.columns, order=inner.order, exposes_order=exposes_order)
+
+    def _hide_order(self, select: _Select) -> _Select:
+        """Returns a block with the same rows, in which the engine sees no order and into which it moves no sort."""
+        if not select.exposes_order and not select.is_limited:
+            return select
+        select = self._wrapped(select)
+        source = f"(SELECT {', '.join(_opaque_columns(select)) or '1 AS none'} FROM {select.source}) AS {self._alias()}"
+        return replace(select, source=source, exposes_order=False)
+
+    def _unordered(self, select: _Select) -> _Select:
+        """Returns the block as the input of an operator that does not keep its order. The result has no limit of its own."""
+        return replace(self._hide_order(select if select.is_limited else replace(select, order=())), order=())
 
     def _select_sort_keys(self, select: _Select) -> _Select:
         """Adds the block's sort keys to its output columns, so that a block around it can sort by them."""
@@ -190,7 +208,7 @@ class Renderer:
         The engine drops the sort of a subquery unless it has a LIMIT or an operator requires it, as a window does. A huge
         LIMIT would keep it too, but the engine cannot spill a sort with a limit.
         """
-        rows = self._wrapped(replace(select, offset=0))
+        rows = self._wrapped(self._hide_order(replace(select, offset=0)))
         number = f"c{next(self._column_ids)}"
         shown = [f"c{column.id}" for column in select.columns]
         shown.append(f"row_number() OVER (ORDER BY {sort_keys(rows.order, self._text)}) AS {number}")
@@ -261,14 +279,14 @@ class Renderer:
         return replace(select, items=items, columns=columns)
 
     def _sort(self, select: _Select, keys: tuple[SortKey, ...]) -> _Select:
-        if select.items is not None or select.is_limited:
+        select = self._unordered(select)
+        if select.items is not None:
             select = self._wrapped(select)
         select.order = keys
         return select
 
     def _limit(self, select: _Select, relation: Limit) -> _Select:
-        if select.is_limited:
-            select = self._wrapped(select)
+        select = self._hide_order(select)
         select.count = self._count(relation.count, "LIMIT")
         select.offset = self._count(relation.offset, "OFFSET") or 0
         if select.count is not None and select.count + select.offset >= _ALL_ROWS:
@@ -286,10 +304,9 @@ class Renderer:
         return int(value)
 
     def _aggregation(self, relation: Aggregation) -> _Select:
-        child = self._select(relation.child)
-        if child.items is not None or child.is_limited:
+        child = self._unordered(self._select(relation.child))
+        if child.items is not None:
             child = self._wrapped(child)
-        child.order = ()
         if not relation.keys and any(isinstance(n, Aggregation) and not n.keys for n in nodes(relation.child)):
             # To answer one aggregate from statistics the engine looks down, through whatever has one input, and may find the other.
             child = replace(child, source=f"{child.source} CROSS JOIN (SELECT 1 AS one) AS {self._alias()}")
@@ -298,9 +315,6 @@ class Renderer:
             passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(relation.child))
             child = self._wrapped(self._project(child, passed + computed))
         keys = [f"c{k.id}" if k in computed else render(k.expression, self._text) for k in relation.keys]
-        if any(isinstance(node, Aggregation) for node in nodes(relation.child)):
-            # Of groups by the least or greatest value of other groups, the engine limits those, too.
-            keys = [opaque(key) for key in keys]
         values: list[str] = []
         for item in relation.aggregates:
             assert isinstance(item.expression, Aggregate)
@@ -318,32 +332,27 @@ class Renderer:
         return replace(self._table(f"({source}) AS {self._alias()}", output_columns(relation)), whole=select(keys))
 
     def _window(self, relation: WindowCalculation) -> _Select:
+        """Renders one SELECT for each sort that the windows need."""
         columns = output_columns(relation)
-        shown = [f"c{column.id}" for column in output_columns(relation.child)]
-        relation = with_key_columns(relation)
-        child = self._select(relation.child)
-        source = self._nested(replace(child, order=child.order if child.is_limited else ()))
+        relation = with_key_columns(relation, self._column_ids)
+        rows = self._wrapped(self._hide_order(self._select(relation.child)))
+        source, shown = rows.source, _opaque_columns(rows)
         if check := input_check(relation, self._guard.rows_max(relation.child), self._text):
             # Below the limit it would count rows that filters and joins drop.
             limited = f"(SELECT * FROM {source} LIMIT {_ALL_ROWS}) AS {self._alias()}"
-            source = f"(SELECT * FROM {limited} WHERE {check}) AS {self._alias()}"
-        computed: dict[bytes, int] = {}
-        sources: dict[int, int] = {}
-        for item in relation.items:
-            assert isinstance(item.expression, Window)
-            sources[item.id] = computed.setdefault(msgspec.msgpack.encode(item.expression), item.id)
-            if sources[item.id] == item.id:
-                shown.append(f"{window(item.expression, self._text)} AS c{item.id}")
-        sql = f"SELECT {', '.join(shown)} FROM {source}"
-        if len(computed) < len(relation.items):
-            # Windows that were written differently and mean the same: the engine refuses to compute one twice.
-            named = ", ".join(f"c{sources.get(column.id, column.id)} AS c{column.id}" for column in columns)
-            sql = f"SELECT {named} FROM ({sql}) AS {self._alias()}"
-        return self._table(f"({sql}) AS {self._alias()}", columns)
+            source = f"(SELECT {', '.join(shown) or '1 AS none'} FROM {limited} WHERE {check}) AS {self._alias()}"
+        for group in group_by_sort(relation.items, rows.order):
+            values = [f"{opaque(window(call, self._text))} AS c{ids[0]}" for call, ids in group]
+            source = f"(SELECT {', '.join(shown + values)} FROM {source}) AS {self._alias()}"
+            if any(len(ids) > 1 for _, ids in group):
+                # The engine refuses to compute the same window function twice.
+                copies = [f"c{ids[0]} AS c{copy}" for _, ids in group for copy in ids[1:]]
+                source = f"(SELECT *, {', '.join(copies)} FROM {source}) AS {self._alias()}"
+            shown += [f"{opaque(f'c{one}')} AS c{one}" for _, ids in group for one in ids]
+        return self._table(source, columns)
 
     def _project_set(self, relation: ProjectSet) -> _Select:
-        child = self._select(relation.child)
-        source = self._nested(replace(child, order=child.order if child.is_limited else ()))
+        source = self._nested(self._unordered(self._select(relation.child)))
         passed = [f"c{column.id}" for column in output_columns(relation.child)]
         sets = [f"unnest({set_call(item.expression, self._text)}) AS c{item.id}" for item in relation.items]
         sql = f"SELECT {', '.join(passed + sets)} FROM {source}"
@@ -379,17 +388,15 @@ class Renderer:
                 "OR",
             )
             joined_rows = f"SELECT {shown} FROM ({joined_rows} LIMIT {_ALL_ROWS}) AS {self._alias()} WHERE {always}"
-        return self._table(f"({joined_rows}) AS {self._alias()}", columns)
+        return _Select(source=f"({joined_rows}) AS {self._alias()}", columns=columns, exposes_order=self._gathers_sides)
 
     def _side(self, relation: Relation, check: str | None = None, *, hides_constants: bool = False) -> str:
-        select = self._select(relation)
-        if not select.is_limited:
-            select.order = ()
+        select = self._unordered(self._select(relation))
         if check is not None:
             if not select.is_plain:
                 select = self._wrapped(select)
             select.checks.append(check)
-        if self._gathers_sides and not select.is_limited:
+        if self._gathers_sides:
             select.count = _ALL_ROWS
         source = self._nested(select)
         hidden = set(constant_columns(relation)) if hides_constants else set()
@@ -453,6 +460,13 @@ class Renderer:
         pairs = zip(columns, relation.columns, strict=True)
         shown = ", ".join(f"c{old.id} AS c{new.id}" for old, new in pairs)
         return self._table(f"(SELECT {shown} FROM {name}) AS {self._alias()}", relation.columns)
+
+
+def _opaque_columns(select: _Select) -> list[str]:
+    """Returns a select list that hands on the columns and the sort keys of a block whose keys are columns of its source."""
+    keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
+    ids = dict.fromkeys([*(column.id for column in select.columns), *keys])
+    return [f"{opaque(f'c{one}')} AS c{one}" for one in ids]
 
 
 def _unused_ids(relation: Relation) -> Iterator[int]:

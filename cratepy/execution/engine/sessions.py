@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
+from cratepy.execution.engine.optimizer_rules import LOGICAL_RULES_REMOVED, PHYSICAL_RULES_DISABLED
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
@@ -82,6 +83,8 @@ class Sessions:
         options = _options(kind, kind.memory_bytes or self._memory_bytes)
         config = SessionConfig({f"datafusion.{name}": _text(value) for name, value in options.items()})
         session = SessionContext(config, self._environment(kind))
+        for rule in LOGICAL_RULES_REMOVED:
+            session.remove_optimizer_rule(rule)
         if kind.way is Way.MERGING:
             # Else the sort of one side merges its runs with all of the pool, and leaves none to the other.
             session.sql("SET datafusion.runtime.max_spill_merge_fan_in = 4")
@@ -118,6 +121,7 @@ def hash_function() -> ScalarUDF:
 def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
     is_merging = kind.way is Way.MERGING
     options: dict[str, object] = {
+        **dict.fromkeys(PHYSICAL_RULES_DISABLED.values(), False),
         "execution.target_partitions": 2 if is_merging else kind.partitions,
         "execution.batch_size": kind.batch_rows,
         "sql_parser.dialect": "PostgreSQL",
@@ -130,8 +134,6 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
         # Whole numbers find their partners in an array instead of a hash table, also if they are sparse.
         "execution.perfect_hash_join_min_key_density": 0.02 if kind.has_small_builds else 0.15,
         "execution.perfect_hash_join_small_build_threshold": _array_keys(kind),
-        # They reach only scans of files, and take time to make.
-        "optimizer.enable_join_dynamic_filter_pushdown": False,
         # Grouping within each partition first is given up sooner: at 0.8 tables of a million groups were filled twice.
         "execution.skip_partial_aggregation_probe_ratio_threshold": 0.3,
         "execution.skip_partial_aggregation_probe_rows_threshold": 16_384 if kind.has_small_groups else 100_000,

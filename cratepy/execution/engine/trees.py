@@ -5,7 +5,6 @@ In: relations. Out: what is in them, or the same tree with other expressions. Sh
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import assert_never
 
@@ -159,15 +158,14 @@ def _value_key(expression: Expression, constants: Mapping[int, bytes]) -> bytes:
     return msgspec.msgpack.encode((expression, used))
 
 
-def with_key_columns(relation: WindowCalculation) -> WindowCalculation:
+def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowCalculation:
     """What windows are divided and ordered by as columns beneath them, without what is the same in all rows; constant arguments, too.
 
     The engine loses the order of some functions of a column, and that of constants: it plans neither
     ``OVER (ORDER BY abs(abs(x)))`` nor some windows that are divided by a constant above a join. And it names aggregates by their
-    arguments' values, and refuses two of one name.
+    arguments' values, and refuses two of one name. The new columns take their ids from ``ids``.
     """
     constants = constant_columns(relation.child)
-    ids = itertools.count(largest_id(relation) + 1)
     made: dict[bytes, Item] = {}
 
     def beneath(expression: Expression) -> Expression:

@@ -1,0 +1,48 @@
+"""Divides the window functions of one operator into groups that can share a sort.
+
+The renderer gives each group a SELECT of its own. If the engine sees two windows with opposite orders together, it sorts
+once and computes one of them backwards, which reverses the result of ``array_agg`` and ``string_agg``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from cratepy.model.expressions import SortKey, Window
+from cratepy.model.relations import Item
+
+#: Functions that depend on the positions of rows alone, and neither on peers nor on a frame.
+_POSITIONAL: Final = frozenset({"row_number", "lag", "lead", "ntile"})
+
+#: A window function and the ids of all output columns that show it.
+WindowCall = tuple[Window, list[int]]
+
+
+def group_by_sort(items: Sequence[Item], input_order: tuple[SortKey, ...]) -> list[list[WindowCall]]:
+    """Returns groups of calls with one PARTITION BY, whose ORDER BY is a prefix of that of the group's first call.
+
+    A positional function without an ORDER BY takes ``input_order``, so ``row_number() OVER ()`` numbers the rows of a
+    sorted subquery in their order, as it does in PostgreSQL.
+    """
+    calls: dict[bytes, WindowCall] = {}
+    for item in items:
+        window = item.expression
+        assert isinstance(window, Window)
+        if input_order and not window.order_by and window.function in _POSITIONAL:
+            window = msgspec.structs.replace(window, order_by=input_order, frame=None)
+        calls.setdefault(msgspec.msgpack.encode(window), (window, []))[1].append(item.id)
+    groups: list[list[WindowCall]] = []
+    for call in sorted(calls.values(), key=lambda call: -len(call[0].order_by)):
+        shared = next((group for group in groups if _shares_sort(call[0], group[0][0])), None)
+        if shared is None:
+            groups.append([call])
+        else:
+            shared.append(call)
+    return groups
+
+
+def _shares_sort(window: Window, first: Window) -> bool:
+    return window.partition_by == first.partition_by and window.order_by == first.order_by[: len(window.order_by)]
