@@ -362,6 +362,12 @@ class EngineError(CrateError):
     label = "SQLExecutionException"
 
 
+class ViewCycle(SQLParseError):
+    """A view reads itself, directly or through other views."""
+
+    sqlstate = "42P17"
+
+
 class ObjectInUse(SQLParseError):
     sqlstate = "2BP01"
 

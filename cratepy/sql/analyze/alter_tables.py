@@ -21,7 +21,7 @@ from cratepy.model.commands import (
 )
 from cratepy.model.names import RelationName, check_column_name, check_relation_name
 from cratepy.model.plan import ConstraintPlan, NoOperationPlan, ResizePlan
-from cratepy.model.schema import NEW_COLUMN_IDS, CheckConstraint, ColumnDefinition, TableDefinition
+from cratepy.model.schema import NEW_COLUMN_IDS, CheckConstraint, ColumnDefinition, TableDefinition, ViewDefinition
 from cratepy.model.search import IndexDefinition, part_path
 from cratepy.model.table_blocks import check_blocks, check_replication
 from cratepy.model.types import DataType, Field, array_of, object_of
@@ -41,6 +41,7 @@ from cratepy.sql.analyze.settings import (
     table_settings,
     time_ms,
 )
+from cratepy.sql.analyze.view_cycles import refuse_view_cycle
 from cratepy.sql.parse import statement_tree
 
 
@@ -168,6 +169,8 @@ def _rename(context: Context, node: statement_tree.AlterTableNode) -> Command:
         check_replication(found, "ALTER RENAME")
     if context.catalog.find((target.schema, target.name)) is not None:
         raise SQLParseError(f"Cannot rename table {found.name} to {target}, table {target} already exists")
+    if isinstance(found, ViewDefinition):
+        refuse_view_cycle(context, msgspec.structs.replace(found, name=target), replaces=found.name)
     return RenameTable(name=found.name, new_name=node.names[0])
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from cratepy import limits
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.expressions import Expression, Parameter
+from cratepy.model.names import RelationName
 from cratepy.model.session_settings import UNENFORCED
 from cratepy.model.types import UNDEFINED, DataType
 from cratepy.sql.analyze.catalog import CatalogView
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 
 #: Computes deterministic calls of constants (``execution.engine.constants.fold``).
 Fold = Callable[[Sequence[Expression]], list[Expression]]
-#: Views in views; deeper is surely a circle.
+#: How deeply views may be nested in views.
 VIEW_DEPTH_MAX: Final = 32
 
 
@@ -46,7 +47,8 @@ class Context:
         self.calls_user_functions = False
         #: The statement is DDL.
         self.is_defining = False
-        self.view_depth = 0
+        #: The views whose queries are being analyzed, the outermost first.
+        self.open_views: list[RelationName] = []
         #: The statement writes what it reads, so types of files are inferred from all their rows.
         self.stores_rows = False
         self.notices: list[str] = []

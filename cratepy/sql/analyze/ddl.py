@@ -47,6 +47,7 @@ from cratepy.sql.analyze.settings import constant, optimize_option
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.analyze.user_functions import define_function
 from cratepy.sql.analyze.user_types import add_label, create_type, drop_types
+from cratepy.sql.analyze.view_cycles import refuse_view_cycle
 from cratepy.sql.parse import statement_tree
 
 _Node = (
@@ -169,6 +170,16 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     existing = context.catalog.find((name.schema, name.name))
     if existing is not None and not (node.or_replace and isinstance(existing, ViewDefinition)):
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    view = ViewDefinition(
+        name=name,
+        oid=0,
+        sql=node.text,
+        owner=context.session.user,
+        search_path=tuple(
+            schema for schema in context.catalog.search_path if is_temporary(name.schema) or not is_temporary(schema)
+        ),
+    )
+    refuse_view_cycle(context, view, replaces=name)
     # The query must be right now; its result is thrown away.
     result = analyze_query(context, node.query, parent=None, with_names={})
     names = [column.name for column in result.columns]
@@ -182,15 +193,6 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
         is_temporary(tables[uuid].definition.name.schema) for uuid in context.tables
     ):
         raise UnsupportedFeature("A view of a temporary table has to be temporary")
-    view = ViewDefinition(
-        name=name,
-        oid=0,
-        sql=node.text,
-        owner=context.session.user,
-        search_path=tuple(
-            schema for schema in context.catalog.search_path if is_temporary(name.schema) or not is_temporary(schema)
-        ),
-    )
     return CreateView(view=view, or_replace=node.or_replace)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 
-from cratepy.errors import ColumnUnknown, RoleUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, RoleUnknown, SQLParseError, UnsupportedFeature, ViewCycle
 from cratepy.functions import registry
 from cratepy.model.catalog_objects import ForeignTable
 from cratepy.model.expressions import Column, Expression
@@ -160,7 +160,9 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
     """The view's text, analyzed anew under the search path it was written under."""
     from cratepy.sql.analyze.queries import analyze_query  # queries hold tables and tables hold queries
 
-    if context.view_depth >= VIEW_DEPTH_MAX:
+    if view.name in context.open_views:
+        raise ViewCycle(f"View '{view.name}' cannot be defined by a query that reads the view itself")
+    if len(context.open_views) >= VIEW_DEPTH_MAX:
         raise SQLParseError(f"View '{view.name}' is defined by views nested too deeply")
     context.count_expansion()
     (parsed,) = parse(view.sql)
@@ -171,12 +173,12 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
     # Its relations are read by the rights of its owner.
     context.catalog = CatalogView(outside.state, view.search_path or outside.search_path, view.owner)
     context.catalog.sees_blob_parts = view.name.schema == BLOB_SCHEMA
-    context.view_depth += 1
+    context.open_views.append(view.name)
     try:
         result = analyze_query(context, parsed.tree, parent=None, with_names={})
     finally:
         context.catalog = outside
-        context.view_depth -= 1
+        context.open_views.pop()
     return _from_columns(result.relation, result.columns, alias, schema, table.columns)
 
 

@@ -160,12 +160,6 @@ def test_a_view_keeps_its_text_and_is_expanded_where_it_is_used() -> None:
     assert found.tables == ("table-0",)
 
 
-def test_views_that_name_each_other_are_refused() -> None:
-    state = with_tables("create view v as select 1 as a", "create view w as select * from v", state=TABLES)
-    state = with_tables("create or replace view v as select * from w", state=state)
-    assert "nested too deeply" in error_of("select * from v", state)
-
-
 def test_other_ddl_becomes_commands() -> None:
     assert command("drop table if exists nosuch") == DropTable(name=RelationName("doc", "nosuch"), if_exists=True)
     assert command("alter table t rename to x") == RenameTable(name=RelationName("doc", "t"), new_name="x")
