@@ -28,6 +28,7 @@ from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.upkeep.row_counts import RowCounts
 from cratepy.model.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.plan import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
+from cratepy.model.schema import ViewDefinition
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.temporary import is_temporary
@@ -183,13 +184,15 @@ class StatementServices:
         """Columns of every view; a view whose tables are gone has none. Kept until the state changes."""
         version, described = self._described
         if version != state.version:
-            described = {view.name: self._columns_of(view.sql, view.search_path) for view in state.views.values()}
+            described = {view.name: self._columns_of(view) for view in state.views.values()}
             self._described = (state.version, described)
         return described
 
-    def _columns_of(self, sql: str, search_path: tuple[str, ...]) -> tuple[tuple[str, DataType], ...]:
+    def _columns_of(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
+        """Compiles the view as its owner: ``SELECT *`` must not show the columns of a table that the owner has lost."""
+        session = SessionView(user=view.owner, search_path=view.search_path)
         try:
-            (compiled,) = self._compile(sql, SessionView(search_path=search_path), (), self._cluster.state)
+            (compiled,) = self._compile(view.sql, session, (), self._cluster.state)
         except CrateError:
             return ()
         return tuple((column.name, column.type) for column in compiled.columns or ())

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, assert_never
 
-from cratepy.errors import CrateError, StatementTooComplex
+from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
-from cratepy.model.types import BYTEA, TEXT, DataType, array_of
+from cratepy.model.catalog_objects import user_types_in
+from cratepy.model.types import BYTEA, TEXT, DataType, array_of, type_oid
 from cratepy.sql.analyze import changes, copies, ddl, exports, inserts, sessions, shows, snapshots
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.chains import chain
@@ -68,6 +69,7 @@ def analyze(
             raise
         as_text = [_AS_TEXT.get(kind, kind) for kind in parameter_types]
         return analyze(parsed, catalog, parameter_types=as_text, session=session, fold=fold, new_id=new_id)
+    _refuse_hidden_types(catalog, parameter_types)
     types = [kind if kind is not None else TEXT for kind in context.parameter_types]
     types += [TEXT] * (parsed.parameters - len(types))
     return Analysis(
@@ -79,6 +81,16 @@ def analyze(
         calls_user_functions=context.calls_user_functions,
         notices=tuple(dict.fromkeys(context.notices)),
     )
+
+
+def _refuse_hidden_types(catalog: CatalogView, declared: Sequence[DataType | None]) -> None:
+    """A client can declare a parameter's type by its oid, which no look-up of a name has checked."""
+    if catalog.access.is_superuser:
+        return
+    for outer in filter(None, declared):
+        for kind in user_types_in(outer):
+            if not catalog.sees_type(kind):
+                raise TypeUnknown(f"type with OID {type_oid(kind)} does not exist")
 
 
 def _statement(

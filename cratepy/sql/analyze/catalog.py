@@ -6,6 +6,8 @@ CrateDB's errors (``Relation 'x' unknown``, ``Schema 'x' unknown``).
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from functools import cached_property
 from typing import Final
 
 import msgspec
@@ -18,7 +20,7 @@ from cratepy.errors import (
     SQLParseError,
 )
 from cratepy.functions.analysis.catalog import BUILTIN_ANALYZERS
-from cratepy.model.catalog_objects import ForeignTable, UserFunction, user_type
+from cratepy.model.catalog_objects import ForeignTable, UserFunction, user_type, user_types_in
 from cratepy.model.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER, SYSTEM_SCHEMAS, RelationName
 from cratepy.model.roles import Access, Permission
 from cratepy.model.schema import TableDefinition, ViewDefinition
@@ -28,7 +30,8 @@ from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import SystemColumns, system_tables, with_postgres_types
 from cratepy.model.table_blocks import check_blocks, check_replication, spoken
 from cratepy.model.temporary import PG_TEMP, is_temporary
-from cratepy.model.types import DataType
+from cratepy.model.types import DataType, type_oid
+from cratepy.model.visibility import filter_visible
 from cratepy.sql.analyze.similar import similar_names
 
 
@@ -101,6 +104,12 @@ class CatalogView:
         self._has_postgres_types = has_postgres_types
         self.state = state
         self.sees_blob_parts = False
+        #: False inside another user's view, where a suggestion would name a relation that only the owner can see.
+        self.suggests_names = True
+        #: True inside a table's default, generated column or check, whose functions and types may be hidden.
+        self.is_in_stored_expression = False
+        #: Oids of the types in the columns of the views that the statement has read so far.
+        self._types_of_views: set[int] = set()
         self.search_path = search_path
         self.access = Access(state.roles, user)
         self._index = _index(state)
@@ -153,16 +162,42 @@ class CatalogView:
         return [RelationName(place, name) for place in ((schema,) if schema else self._path())]
 
     def functions(self, parts: tuple[str, ...]) -> list[UserFunction]:
-        """The overloads in the first schema that has any."""
-        named = [known for known in self.state.defined(UserFunction) if known.name.name == parts[-1]]
+        """The overloads in the first schema that has any that the user can see."""
+        named = [
+            known
+            for known in self.state.defined(UserFunction)
+            if known.name.name == parts[-1]
+            and (self._is_stored_name(parts) or self.access.sees(known.name.schema, known.name.name))
+        ]
         by_schema = (
             [known for known in named if known.name == name] for name in (self.candidates(parts) if named else ())
         )
         return next(filter(None, by_schema), [])
 
     def user_type(self, parts: tuple[str, ...]) -> DataType | None:
+        """Returns the first enum or composite type of that name in the search path that the user can see."""
         known = {user_type(kind).name: kind for kind in reversed(self.state.user_types())}
-        return next((known[name] for name in self.candidates(parts) if name in known), None)
+        found = (known[name] for name in self.candidates(parts) if name in known)
+        return next((kind for kind in found if self._is_stored_name(parts) or self.sees_type(kind)), None)
+
+    def sees_type(self, kind: DataType) -> bool:
+        """Returns whether the user has a privilege on the type's schema, or can see something that has the type."""
+        name = user_type(kind).name
+        if self.access.sees(name.schema, name.name) or type_oid(kind) in self._types_of_views:
+            return True
+        return type_oid(kind) in self._visible_type_oids
+
+    def reveal_types(self, kinds: Iterable[DataType]) -> None:
+        """Lets the statement name the types of a view's columns."""
+        self._types_of_views.update(type_oid(inner) for kind in kinds for inner in user_types_in(kind))
+
+    @cached_property
+    def _visible_type_oids(self) -> set[int]:
+        return set(map(type_oid, filter_visible(self.state, self.access).user_types()))
+
+    def _is_stored_name(self, parts: tuple[str, ...]) -> bool:
+        """Stored expressions name functions and types with their schemas."""
+        return self.is_in_stored_expression and len(parts) > 1
 
     def sequence(self, parts: tuple[str, ...]) -> SequenceDefinition | None:
         schema, name = split_name(parts)
@@ -239,6 +274,8 @@ class CatalogView:
         return SystemTable(name, columns) if columns is not None else None
 
     def _suggestion(self, schemas: tuple[str, ...], name: str) -> str:
+        if not self.suggests_names:
+            return ""
         names = [
             known.name
             for known in self._index.relations

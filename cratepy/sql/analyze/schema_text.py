@@ -160,6 +160,16 @@ def _parsed(text: str) -> tree.Node:
     return query.body.items[0].expression
 
 
+def _analyze_stored(a: ExpressionAnalyzer, text: str) -> Expression:
+    """Analyzes a stored expression. A user of the table needs no privilege on the functions and types in it."""
+    catalog = a.context.catalog
+    catalog.is_in_stored_expression = True
+    try:
+        return a.analyze(_parsed(text))
+    finally:
+        catalog.is_in_stored_expression = False
+
+
 def table_scope(context: Context, definition: TableDefinition, alias: str | None = None) -> tuple[Scope, TableSource]:
     """A scope of one table whose columns have their oids as ids."""
     source = TableSource(
@@ -174,7 +184,7 @@ def table_scope(context: Context, definition: TableDefinition, alias: str | None
 
 def default_expression(context: Context, text: str, target: DataType) -> Expression:
     a = ExpressionAnalyzer(context, Scope(), place="DEFAULT")
-    return cast_to(context, a.analyze(_parsed(text)), target)
+    return cast_to(context, _analyze_stored(a, text), target)
 
 
 def defaults(context: Context, definition: TableDefinition, targets: tuple[str, ...]) -> tuple[Item, ...]:
@@ -215,7 +225,7 @@ def generated(context: Context, definition: TableDefinition) -> tuple[Item, ...]
     for column in definition.columns:
         if column.generated_sql is not None:
             a = ExpressionAnalyzer(context, scope, place="a generated column")
-            expression = cast_to(context, a.analyze(_parsed(column.generated_sql)), column.type)
+            expression = cast_to(context, _analyze_stored(a, column.generated_sql), column.type)
             items.append(Item(column.oid, column.name, expression))
     return tuple(items)
 
@@ -237,7 +247,7 @@ def checks(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
     scope, _ = table_scope(context, definition)
     for check in definition.checks:
         a = ExpressionAnalyzer(context, scope, place="CHECK")
-        items.append(Item(context.next_id(), check.name, cast_to(context, a.analyze(_parsed(check.sql)), BOOLEAN)))
+        items.append(Item(context.next_id(), check.name, cast_to(context, _analyze_stored(a, check.sql), BOOLEAN)))
     for path in definition.required_parts:
         base, keys = split_path(path)
         a = ExpressionAnalyzer(context, scope, place="CHECK")

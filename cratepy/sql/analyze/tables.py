@@ -173,12 +173,16 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
     # Its relations are read by the rights of its owner.
     context.catalog = CatalogView(outside.state, view.search_path or outside.search_path, view.owner)
     context.catalog.sees_blob_parts = view.name.schema == BLOB_SCHEMA
+    context.catalog.suggests_names = outside.suggests_names and (
+        outside.access.is_superuser or outside.access.user == view.owner
+    )
     context.open_views.append(view.name)
     try:
         result = analyze_query(context, parsed.tree, parent=None, with_names={})
     finally:
         context.catalog = outside
         context.open_views.pop()
+    outside.reveal_types(column.type for column in result.columns)
     return _from_columns(result.relation, result.columns, alias, schema, table.columns)
 
 

@@ -1,4 +1,4 @@
-"""CREATE, ALTER and DROP TYPE. They need DDL on the type's schema; everybody may use a type."""
+"""CREATE, ALTER and DROP TYPE. They need DDL on the type's schema. ``CatalogView.sees_type`` says who may use one."""
 
 from __future__ import annotations
 
