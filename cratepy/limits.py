@@ -22,6 +22,20 @@ STATEMENT_NESTING_MAX: Final = 128
 NUMBER_CHARS_MAX: Final = 1_000
 #: Times a name of WITH or of a view is replaced by its query: each may name others twice, and so on.
 QUERY_EXPANSIONS_MAX: Final = 500
+#: The steps that compiling one statement may take (``model.compile_budget``). A step takes one or two microseconds.
+COMPILE_STEPS_MAX: Final = 5_000_000
+#: A statement that needs more steps than this is compiled on a worker thread instead of the event loop.
+COMPILE_INLINE_STEPS_MAX: Final = 4_000
+#: Statements that a node compiles on worker threads at the same time. Further statements wait.
+COMPILE_THREADS_MAX: Final = 4
+#: The nodes that the analyzer or the optimizer may add to an expression by copying parts of it.
+COPIED_NODES_MAX: Final = 256
+#: An operand of at most this many nodes is copied however often it is needed, as in a CASE with many branches.
+SMALL_OPERAND_NODES_MAX: Final = 8
+#: How often the engine's SQL may repeat one part of an expression.
+RENDERED_COPIES_MAX: Final = 16
+#: The optimizer does not merge expressions if the result would be nested deeper than this.
+MERGED_EXPRESSION_DEPTH_MAX: Final = 32
 #: Parameters of one statement: the PostgreSQL wire format counts them in 16 bits.
 PARAMETERS_MAX: Final = 65_535
 #: Texts kept in the statement → plan cache of a node.
