@@ -186,6 +186,28 @@ NUMERIC_WORK_DIGITS_MAX: Final = 16_384
 FOLDED_BYTES_MAX: Final = 64 * KIB
 #: Bytes of the texts and lists that a function may make of one batch of rows; of more, rows are taken in smaller batches.
 KERNEL_BATCH_BYTES_MAX: Final = 256 * MIB
+#: On a small node that limit is this fraction of its memory. The same holds for the constants of a statement.
+KERNEL_BATCH_MEMORY_FRACTION: Final = 8
+#: A kernel gets its arguments in slices that fit this many times into the limit of a batch.
+KERNEL_ARGUMENT_COPIES: Final = 8
+#: Bytes of one value that a function or a cast makes: more than a request can bring. On a small node the limit is
+#: this fraction of its memory.
+VALUE_BYTES_MAX: Final = 128 * MIB
+VALUE_MEMORY_FRACTION: Final = 16
+#: Smaller values, and smaller batches of results, are made without a look at the memory of the node.
+LARGE_VALUE_BYTES: Final = 16 * KIB
+LARGE_BATCH_BYTES: Final = MIB
+#: Larger ones are refused if this many copies of them would fill more than this share of the node's memory.
+RESULT_COPIES: Final = 3
+LARGE_VALUES_MEMORY_SHARE: Final = 0.85
+#: The memory of the process is measured again, in some 20 µs, when so many bytes were reserved for large values.
+MEMORY_MEASURE_BYTES: Final = 16 * MIB
+#: Bytes that functions may process for one constant, or for a few rows, on the event loop: some milliseconds of work.
+INLINE_VALUE_BYTES: Final = 4 * MIB
+#: Characters of lpad and rpad (CrateDB's limit), and the width or precision of a specifier of format.
+PADDED_CHARS_MAX: Final = 50_000
+#: array_set fills an array up to the index that it sets, but not beyond this one.
+ARRAY_SET_INDEX_MAX: Final = 1_000_000
 #: A join side estimated below this many rows is broadcast instead of partitioned.
 BROADCAST_ROWS_MAX: Final = 50_000
 #: Longer passwords are refused; a verifier costs so many rounds of a hash, about ten milliseconds.
@@ -626,6 +648,10 @@ DDL_TIMEOUT_S: Final = 30.0
 #: Longer patterns are refused: to compile one takes a microsecond or more a character, and nobody can stop it.
 REGEX_PATTERN_CHARS_MAX: Final = 32_768
 LIKE_PATTERN_CHARS_MAX: Final = MIB
+#: Items of a regular expression when its counted repetitions are written out, as the compiler does: 300 bytes each.
+REGEX_EXPANDED_ITEMS_MAX: Final = 100_000
+#: Compiled patterns are kept for the next row or statement while they have at most so many items together.
+PATTERN_CACHE_ITEMS_MAX: Final = 200_000
 #: Time one match of a regular expression may take: a quarter of a second and a microsecond per character of the text.
 REGEX_S: Final = 0.25
 REGEX_CHARACTER_S: Final = 0.000_001
