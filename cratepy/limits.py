@@ -22,12 +22,15 @@ STATEMENT_NESTING_MAX: Final = 128
 NUMBER_CHARS_MAX: Final = 1_000
 #: Times a name of WITH or of a view is replaced by its query: each may name others twice, and so on.
 QUERY_EXPANSIONS_MAX: Final = 500
-#: The steps that compiling one statement may take (``model.compile_budget``). A step takes one or two microseconds.
-COMPILE_STEPS_MAX: Final = 5_000_000
+#: The steps that compiling a statement may take (``model.compile_budget``): so many for any statement, so many more for
+#: each character of its text and of its views, and never more than the maximum. A step takes one or two microseconds.
+COMPILE_BASE_STEPS: Final = 600_000
+COMPILE_STEPS_PER_CHAR: Final = 100
+COMPILE_STEPS_MAX: Final = 20_000_000
 #: A statement that needs more steps than this is compiled on a worker thread instead of the event loop.
 COMPILE_INLINE_STEPS_MAX: Final = 4_000
 #: Statements that a node compiles on worker threads at the same time. Further statements wait.
-COMPILE_THREADS_MAX: Final = 4
+COMPILE_THREADS_MAX: Final = 8
 #: The nodes that the analyzer or the optimizer may add to an expression by copying parts of it.
 COPIED_NODES_MAX: Final = 256
 #: An operand of at most this many nodes is copied however often it is needed, as in a CASE with many branches.

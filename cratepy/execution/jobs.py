@@ -243,6 +243,12 @@ class JobRegistry:
             return
         self.note(job.context, classification=job.classification, started=job.started, error=error, rowcount=rowcount)
 
+    def discard(self, job: Job) -> None:
+        """Remove the job from sys.jobs without an entry in the log, unless it has finished already."""
+        if not job.is_finished:
+            job.is_finished = True
+            del self._jobs[job.context.job_id]
+
     def note(
         self, context: StatementContext, *, classification: str, started: float, error: str | None, rowcount: int
     ) -> None:

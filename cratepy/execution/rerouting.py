@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 #: Compiles the statement again, against the newest cluster state without these nodes. Raises what compiling raises.
-Recompile = Callable[[CompiledStatement, StatementContext, Collection[str]], CompiledStatement]
+Recompile = Callable[[CompiledStatement, StatementContext, Collection[str]], Awaitable[CompiledStatement]]
 
 
 class Rerouting:
@@ -56,7 +56,7 @@ class Rerouting:
             raise unroutable_error(stale)
         if isinstance(stale, Unroutable) and stale.nodes:
             try:
-                return self.recompile(compiled, context, self._unreachable(stale.nodes))
+                return await self.recompile(compiled, context, self._unreachable(stale.nodes))
             except ShardUnavailable:
                 pass  # There are no other copies: the master has to do something about it.
         wanted = stale.shards if isinstance(stale, Unroutable) else ()
@@ -68,7 +68,7 @@ class Rerouting:
             )
         except RequestTimeout:
             raise unroutable_error(stale) from stale
-        return self.recompile(compiled, context, ())
+        return await self.recompile(compiled, context, ())
 
     def _unreachable(self, nodes: Collection[str]) -> set[str]:
         """These and all others that this node has no connection to."""

@@ -8,9 +8,10 @@ Plans of the session (SET, SHOW, cursors, transactions) never come here.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import tempfile
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -285,6 +286,24 @@ class ExecutionService:
             raise self._failed(job, raised) from None
         self._jobs.finish(job, error=None, rowcount=0)
         return table
+
+    @contextlib.contextmanager
+    def compile_job(self, context: StatementContext, *, timeout_s: float | None) -> Iterator[None]:
+        """List a statement in sys.jobs while it is compiled. Raises JobKilled if the job is stopped.
+
+        Only a job that was stopped is logged. Any other statement is logged when it has run or was refused.
+        """
+        job = self._jobs.start(context, classification="UNDEFINED", timeout_s=timeout_s)
+        try:
+            with job.scope():
+                yield
+            if job.is_stopped:
+                raise job.stopped_error()
+        except (JobKilled, trio.Cancelled) as raised:
+            self._failed(job, raised)
+            raise
+        finally:
+            self._jobs.discard(job)
 
     def start(
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool

@@ -2,17 +2,16 @@
 
 In: a statement's text, its parameter types, the session's view. Out: one CompiledStatement. A hit costs a dictionary
 look-up; the key holds everything a plan depends on besides the cluster state and the sizes of tables, whose versions are
-checked. Long texts are
-compiled on a worker thread, so that one big INSERT does not stop the clients of the whole node. Shared by all sessions
-of a node; used on the event loop only.
+checked. A statement is compiled on the event loop only while that is quick; otherwise it is compiled on a worker thread,
+where it can be cancelled. Shared by all sessions of a node; used on the event loop only.
 """
 
 from __future__ import annotations
 
 import re
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence, Set
-from typing import Any, Final, Protocol
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from typing import Any, Final, Protocol, TypeVar
 
 import trio
 
@@ -20,7 +19,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooLong
 from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.catalog_objects import ForeignTable
+from cratepy.model.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.expressions import Expression
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.state import ClusterState
@@ -29,6 +28,7 @@ from cratepy.server.keys_in_texts import KeysInTexts
 from cratepy.sql.session_view import SessionView
 
 _PLACE: Final = re.compile(r"line (\d+):(\d+)")
+_T = TypeVar("_T")
 
 
 class ClusterView(Protocol):
@@ -75,6 +75,12 @@ class CompileText(Protocol):
     ) -> list[CompiledStatement]: ...
 
 
+class OffLoop(Protocol):
+    """Runs ``work``, which compiles ``text``, through :meth:`Compiler.run_on_thread`. A session makes a job of it."""
+
+    def __call__(self, text: str, work: Callable[[], _T], /) -> Awaitable[_T]: ...
+
+
 class Compiler:
     """The compiler of one node, and its cache: text, parameter types and view → plan, least recently used first out."""
 
@@ -99,6 +105,7 @@ class Compiler:
         self._row_counts = row_counts
         self._entries_max = entries_max
         self._cache: OrderedDict[tuple[Any, ...], CompiledStatement] = OrderedDict()
+        self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
         self._reads = KeysInTexts(entries_max)
         #: (cluster state, its master, row counts)
         self._cache_version: tuple[int, str | None, int] = (-1, None, -1)
@@ -111,6 +118,7 @@ class Compiler:
         view: SessionView,
         view_key: tuple[Any, ...],
         origin: tuple[str, int] | None = None,
+        off_loop: OffLoop | None = None,
     ) -> CompiledStatement:
         """One statement, neither blank nor several. Raises the compiler's CrateErrors.
 
@@ -142,7 +150,7 @@ class Compiler:
             if found is not None:
                 return found
         try:
-            compiled = await self._run(text, parameter_types, view, state)
+            compiled = await self._run(text, parameter_types, view, state, off_loop)
         except CrateError as error:
             if origin is not None and origin[1]:
                 _shift(error, *origin)
@@ -155,16 +163,38 @@ class Compiler:
                 self._cache.popitem(last=False)
         return compiled
 
-    async def check_syntax(self, text: str) -> None:
+    async def check_syntax(self, text: str, off_loop: OffLoop) -> None:
         """Raise ParsingError if any statement of the text does not parse; several statements fail before the first runs."""
-        if self._check_syntax is not None:
-            if len(text) > limits.COMPILE_INLINE_CHARS_MAX:
-                await trio.to_thread.run_sync(self._check_syntax, text)
-            else:
-                self._check_syntax(text)
+        if (check := self._check_syntax) is not None:
+            await self.run(text, lambda: check(text), off_loop)
+
+    async def run(self, text: str, work: Callable[[], _T], off_loop: OffLoop | None = None) -> _T:
+        """Call ``work``, which compiles ``text``, on the event loop if that is quick and otherwise on a worker thread.
+
+        ``work`` may be interrupted and called again, so it must have no side effects.
+        """
+        if len(text) <= limits.COMPILE_INLINE_CHARS_MAX:
+            try:
+                return CompileBudget(is_inline=True).run(work)
+            except NeedsWorkerThread:
+                pass
+        return await (self.run_on_thread(work) if off_loop is None else off_loop(text, work))
+
+    async def run_on_thread(self, work: Callable[[], _T]) -> _T:
+        """Call ``work`` on a worker thread. If the caller is cancelled, the thread stops at the compiler's next step."""
+        budget = CompileBudget(is_inline=False)
+        try:
+            return await trio.to_thread.run_sync(budget.run, work, limiter=self._threads, abandon_on_cancel=True)
+        finally:
+            budget.cancel()
 
     async def _run(
-        self, text: str, parameter_types: tuple[DataType | None, ...], view: SessionView, state: ClusterState
+        self,
+        text: str,
+        parameter_types: tuple[DataType | None, ...],
+        view: SessionView,
+        state: ClusterState,
+        off_loop: OffLoop | None,
     ) -> CompiledStatement:
         def run() -> list[CompiledStatement]:
             return self._compile_text(
@@ -180,9 +210,7 @@ class Compiler:
                 busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
             )
 
-        # The first query beside a foreign table loads sqlglot.
-        is_slow = len(text) > limits.COMPILE_INLINE_CHARS_MAX or state.defined(ForeignTable)
-        compiled = await trio.to_thread.run_sync(run) if is_slow else run()
+        compiled = await self.run(text, run, off_loop)
         if len(compiled) != 1:
             raise ParsingError(f"line 1:1: expected one statement, found {len(compiled)}")
         return compiled[0]

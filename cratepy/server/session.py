@@ -9,8 +9,9 @@ refuses ROLLBACK, which breaks most PostgreSQL drivers). The parse cache is in `
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import field
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -85,6 +86,8 @@ from cratepy.server.transactions import TransactionBlock
 from cratepy.server.unseen_writes import UnseenWrites
 from cratepy.sql.session_view import SessionView
 
+_T = TypeVar("_T")
+
 #: Plans of which executions with other parameters can be run as one bulk.
 BULK_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan)
 _WRITE_PLANS: Final = (
@@ -141,6 +144,8 @@ class Execution(Protocol):
     async def describe_files(
         self, call: FileCall, context: StatementContext, *, timeout_s: float | None
     ) -> FileTable: ...
+
+    def compile_job(self, context: StatementContext, *, timeout_s: float | None) -> AbstractContextManager[None]: ...
 
     def progress(self, job_id: str) -> JobProgress | None: ...
 
@@ -290,7 +295,12 @@ class Session:
         view = replace(self._view, files=files) if files else self._view
         try:
             compiled = await self.services.compiler.compile(
-                text, parameter_types=parameter_types, view=view, view_key=self._view_key, origin=origin
+                text,
+                parameter_types=parameter_types,
+                view=view,
+                view_key=self._view_key,
+                origin=origin,
+                off_loop=self._compile_as_job,
             )
         except FilesWanted as wanted:
             if len(files) >= limits.FILE_CALLS_MAX:
@@ -308,6 +318,20 @@ class Session:
             self._note_refused(text, error)
             raise
         return await described_execute(self, compiled) if type(compiled.plan) is ExecutePlan else compiled
+
+    async def _compile_as_job(self, text: str, work: Callable[[], _T]) -> _T:
+        """Run a slow compilation on a worker thread, as a job that is listed in sys.jobs and can be stopped."""
+        compiler = self.services.compiler
+        if len(text) > limits.COMPILE_INLINE_CHARS_MAX:
+            context = await trio.to_thread.run_sync(self._unplanned, text)  # Masking a long text takes time, too.
+        else:
+            context = self._unplanned(text)
+        outer_job_id, self.running_job_id = self.running_job_id, context.job_id
+        try:
+            with self.services.execution.compile_job(context, timeout_s=self.settings.statement_timeout_s):
+                return await compiler.run_on_thread(work)
+        finally:
+            self.running_job_id = outer_job_id
 
     def _begin_temporary_schema(self) -> bool:
         cluster = self.services.cluster
@@ -329,11 +353,11 @@ class Session:
         dialect = self.settings.changed_values.get(SQL_DIALECT, "crate")
         # What names pg_catalog was written by a driver.
         if dialect != "crate" and "pg_catalog." not in text and len(text) <= limits.STATEMENT_CHARS_MAX:
-            return await trio.to_thread.run_sync(_translated, text, str(dialect), abandon_on_cancel=True)
+            return await self._compile_as_job(text, lambda: _translated(text, str(dialect)))
         pieces = split_statements(text)
         if len(pieces) > 1:
             try:
-                await self.services.compiler.check_syntax(text)
+                await self.services.compiler.check_syntax(text, self._compile_as_job)
             except CrateError as error:
                 self._note_refused(text, error)
                 raise
@@ -341,7 +365,8 @@ class Session:
 
     def _note_refused(self, text: str, error: CrateError) -> None:
         """A statement that never became a plan is in sys.jobs_log, too."""
-        self.services.execution.note_refused(self._unplanned(text), error)
+        if not isinstance(error, JobKilled):  # A compilation that was stopped is logged under the id of its job.
+            self.services.execution.note_refused(self._unplanned(text), error)
 
     def _unplanned(self, text: str) -> StatementContext:
         services = self.services

@@ -26,6 +26,7 @@ from cratepy.execution.service import ExecutionService
 from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.upkeep.row_counts import RowCounts
+from cratepy.model.compile_budget import CompileBudget
 from cratepy.model.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.plan import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
 from cratepy.model.schema import ViewDefinition
@@ -134,7 +135,7 @@ class StatementServices:
         value: int | None = rows[0][0]
         return value
 
-    def _recompile(
+    async def _recompile(
         self, compiled: CompiledStatement, context: StatementContext, without: Collection[str]
     ) -> CompiledStatement:
         """The same statement against the newest cluster state, as if these nodes were not in it any more."""
@@ -149,7 +150,8 @@ class StatementServices:
         if without:
             nodes = {node_id: node for node_id, node in state.nodes.items() if node_id not in without}
             state = msgspec.structs.replace(state, nodes=nodes)
-        (again,) = self._compile(compiled.text, view, compiled.parameter_types, state)
+        work = partial(self._compile, compiled.text, view, compiled.parameter_types, state)
+        (again,) = await self.for_sessions.compiler.run(compiled.text, work)
         if isinstance(again.plan, DeclarePlan | SessionCallsPlan):  # Execution was given only the query in it.
             return msgspec.structs.replace(again, plan=again.plan.query, columns=again.plan.query.columns)
         return again
@@ -192,7 +194,8 @@ class StatementServices:
         """Compiles the view as its owner: ``SELECT *`` must not show the columns of a table that the owner has lost."""
         session = SessionView(user=view.owner, search_path=view.search_path)
         try:
-            (compiled,) = self._compile(view.sql, session, (), self._cluster.state)
+            work = partial(self._compile, view.sql, session, (), self._cluster.state)
+            (compiled,) = CompileBudget(is_inline=False).run(work)
         except CrateError:
             return ()
         return tuple((column.name, column.type) for column in compiled.columns or ())

@@ -16,6 +16,8 @@ from collections.abc import Callable, Mapping, Sequence, Set
 
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.authorization import authorize_plan
+from cratepy.model.catalog_objects import ForeignTable
+from cratepy.model.compile_budget import leave_event_loop
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.relations import PartitionColumn
 from cratepy.model.schema import TableDefinition
@@ -27,6 +29,7 @@ from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.schema_text import partition_columns
+from cratepy.sql.analyze.statements import AnalyzedDirect
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.planner import Surroundings, plan_statement
@@ -73,6 +76,8 @@ def compile_text(
     compiled: list[CompiledStatement] = []
     for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
+        if state.defined(ForeignTable) and not isinstance(analysis.statement, AnalyzedDirect):
+            leave_event_loop()  # The first query beside a foreign table loads sqlglot.
         planned = plan_statement(analysis.statement, around)
         authorize_plan(planned.plan, state, catalog.access)
         compiled.append(

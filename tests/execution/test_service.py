@@ -229,7 +229,7 @@ def test_stale_routing_is_compiled_again_and_repeated(tmp_path: Path) -> None:
         )
         asked: list[CompiledStatement] = []
 
-        def recompile(compiled: CompiledStatement, context: StatementContext, _: object) -> CompiledStatement:
+        async def recompile(compiled: CompiledStatement, context: StatementContext, _: object) -> CompiledStatement:
             asked.append(compiled)
             return compiled_statement(right, made[0].cluster.state.version)
 

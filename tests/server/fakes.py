@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import socket
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from typing import Any
 
 import pyarrow as pa
@@ -217,6 +217,9 @@ class Fakes:
         for position, error in self.bulk_error_at.items():
             items[position] = BulkItem(0, error)
         return items
+
+    def compile_job(self, context: StatementContext, *, timeout_s: float | None) -> AbstractContextManager[None]:
+        return nullcontext()
 
     def note_refused(self, context: StatementContext, error: CrateError) -> None:
         self.refused.append((context.text, error.message))

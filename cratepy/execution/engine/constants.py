@@ -24,10 +24,14 @@ from cratepy.errors import (
 from cratepy.execution.engine.kernels import weight
 from cratepy.execution.engine.substitution import mapped
 from cratepy.functions.casts import convert
-from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_foldable, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, children, has_columns, is_foldable, value_of
+from cratepy.functions.failing import TOTAL_FUNCTIONS
 from cratepy.functions.texts_of_literals import literal_text, type_text
+from cratepy.model.arrow import is_text
+from cratepy.model.compile_budget import leave_event_loop, spend
 from cratepy.model.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan import StatementContext
+from cratepy.model.types import DataType
 
 #: Folding needs no statement: what depends on one is not folded.
 _NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
@@ -56,35 +60,56 @@ def fold(expressions: Sequence[Expression]) -> list[Expression]:
     Branches of CASE and later arguments of COALESCE, AND, OR may never be evaluated, so an error in them is left to the
     rows that meet it.
     """
-    return [folded(expression) for expression in expressions]
+    return [_folded(expression, {}) for expression in expressions]
 
 
-def folded(expression: Expression) -> Expression:
-    is_lazy = isinstance(expression, Case) or (isinstance(expression, Call) and expression.function in _LAZY)
-    fold_part = _tried if is_lazy else folded
-    expression = mapped(expression, lambda part: None if part is expression else fold_part(part))
-    if isinstance(expression, Literal) or has_columns(expression) or not is_foldable(expression):
+#: The values that are too large to stay in a plan, by the id of their expression, which is kept alive with them.
+_LargeValues = dict[int, tuple[Expression, Literal]]
+#: What may leave some of its arguments unevaluated.
+_LAZY: Final = frozenset({"coalesce", "op_and", "op_or", "if"})
+#: Functions whose result is about as large as their arguments.
+_NOT_ENLARGING: Final = TOTAL_FUNCTIONS | {"_array", "_map", "_row"}
+#: The bytes of a constant that count as one step of the compilation.
+_BYTES_PER_STEP: Final = 256
+
+
+def _folded(expression: Expression, large: _LargeValues) -> Expression:
+    if isinstance(expression, Literal):
         return expression
+    is_lazy = isinstance(expression, Case) or (isinstance(expression, Call) and expression.function in _LAZY)
+    fold_part = _tried if is_lazy else _folded
+    expression = mapped(expression, lambda part: None if part is expression else fold_part(part, large))
+    if has_columns(expression) or not is_foldable(expression):
+        for part in children(expression) if large else ():
+            large.pop(id(part), None)
+        return expression
+    if isinstance(expression, Call) and expression.function not in _NOT_ENLARGING and _may_be_large(expression.type):
+        leave_event_loop()
     try:
         if isinstance(expression, Cast) and isinstance(expression.argument, Literal) and not expression.is_try:
             return Literal(_cast_literal(expression, expression.argument), expression.type)
-        value = value_of(expression, NO_COLUMNS, _NO_STATEMENT)
-        # A plan is kept for the next time.
-        return Literal(value, expression.type) if weight(value) <= limits.FOLDED_BYTES_MAX else expression
+        known = mapped(expression, lambda part: large.pop(id(part), (part, None))[1]) if large else expression
+        value = Literal(value_of(known, NO_COLUMNS, _NO_STATEMENT), expression.type)
     except CrateError as error:
         raise constant_error(error) from error
+    size_bytes = weight(value.value)
+    spend(4 + size_bytes // _BYTES_PER_STEP)
+    if size_bytes <= limits.FOLDED_BYTES_MAX:
+        return value
+    large[id(expression)] = (expression, value)  # A plan is kept for the next time.
+    return expression
 
 
-#: What may leave some of its arguments unevaluated.
-_LAZY: Final = frozenset({"coalesce", "op_and", "op_or", "if"})
+def _may_be_large(data_type: DataType) -> bool:
+    return data_type.kind in ("array", "numeric") or is_text(data_type)
 
 
-def _tried(expression: Expression) -> Expression:
+def _tried(expression: Expression, large: _LargeValues) -> Expression:
     """A part that may never be evaluated; a literal of the wrong form is refused all the same."""
     if isinstance(expression, Cast) and expression.is_implicit and isinstance(expression.argument, Literal):
-        return folded(expression)
+        return _folded(expression, large)
     try:
-        return folded(expression)
+        return _folded(expression, large)
     except CrateError:
         return expression
 

@@ -18,6 +18,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.functions import registry
+from cratepy.model.compile_budget import spend
 from cratepy.model.expressions import (
     Call,
     Cast,
@@ -112,6 +113,7 @@ class ExpressionAnalyzer:
 
     def analyze(self, node: Node) -> Expression:
         """The typed expression. Raises CrateErrors with CrateDB's words."""
+        spend(8)
         return _HANDLERS[type(node)](self, node)
 
     def boolean(self, node: Node) -> Expression:

@@ -10,6 +10,7 @@ CrateDB's class with its ``line L:C:``; the rest of their words is ours (CrateDB
 
 from __future__ import annotations
 
+from cratepy.model.compile_budget import count_text
 from cratepy.sql.parse.literal_rows import scan_insert
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.parse.statements import parse_statement
@@ -21,6 +22,7 @@ def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
 
     Raises ParsingError, StatementTooLong, StatementTooComplex. Cost: about 5 µs a token.
     """
+    count_text(len(text))
     scanned = scan_insert(text) if may_scan else None
     if scanned is not None:
         return [ParsedStatement(text, scanned)]

@@ -13,6 +13,7 @@ from typing import Final, assert_never
 
 import msgspec
 
+from cratepy.model.compile_budget import spend
 from cratepy.model.expressions import (
     FALSE,
     Aggregate,
@@ -63,6 +64,7 @@ from cratepy.model.types import BOOLEAN
 
 ExpressionMap = Callable[[Expression], Expression]
 _LITERALS: Final = frozenset({Literal})
+_LEAVES: Final = frozenset({Literal, Column, OuterColumn, Parameter, SubqueryValue})
 
 
 # --- expressions -----------------------------------------------------------------------------------------------------
@@ -78,6 +80,14 @@ def parts(expression: Expression) -> tuple[Expression, ...]:
 
     No rule has anything to do with a literal in a list, and lists have thousands.
     """
+    if type(expression) in _LEAVES:
+        return ()
+    found = expression.arguments if type(expression) is Call else _parts(expression)
+    spend(len(found))
+    return found
+
+
+def _parts(expression: Expression) -> tuple[Expression, ...]:
     match expression:
         case Literal() | Column() | OuterColumn() | Parameter() | SubqueryValue():
             return ()
@@ -112,7 +122,9 @@ def _frame_parts(window: Window) -> tuple[Expression, ...]:
 def map_parts(expression: Expression, change: ExpressionMap) -> Expression:
     """The expression with ``change`` applied to each part; itself if no part changes."""
     before = parts(expression)
-    after = tuple(change(part) for part in before)
+    if not before:
+        return expression
+    after = tuple([change(part) for part in before])
     if _are_same(before, after):
         return expression
     match expression:
@@ -166,9 +178,12 @@ def transform(expression: Expression, change: ExpressionMap) -> Expression:
 
 def nodes(expression: Expression) -> Iterator[Expression]:
     """The expression and everything inside it."""
-    yield expression
-    for part in parts(expression):
-        yield from nodes(part)
+    waiting = [expression]
+    while waiting:
+        node = waiting.pop()
+        yield node
+        if type(node) not in _LEAVES:
+            waiting.extend(reversed(parts(node)))
 
 
 def columns_of(*expressions: Expression) -> frozenset[int]:
@@ -243,14 +258,18 @@ def is_false(predicate: Expression) -> bool:
 
 def map_relations(relation: Relation, change: Callable[[Relation], Relation]) -> Relation:
     """Apply ``change`` to every operator, lowest first."""
+    spend(2)
     return change(with_children(relation, [map_relations(child, change) for child in children(relation)]))
 
 
 def operators(relation: Relation) -> Iterator[Relation]:
     """The operator and all below it, depth first, left to right."""
-    yield relation
-    for child in children(relation):
-        yield from operators(child)
+    waiting = [relation]
+    while waiting:
+        spend(1)
+        operator = waiting.pop()
+        yield operator
+        waiting.extend(reversed(children(operator)))
 
 
 def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
@@ -329,11 +348,13 @@ def _changed(relation: Relation, **values: object) -> Relation:
 
 
 def _each(expressions: tuple[Expression, ...], change: ExpressionMap) -> tuple[Expression, ...]:
+    spend(len(expressions))
     new = tuple(change(expression) for expression in expressions)
     return expressions if _are_same(expressions, new) else new
 
 
 def map_items(items: tuple[Item, ...], change: ExpressionMap) -> tuple[Item, ...]:
+    spend(len(items))
     new = tuple(_item(item, change) for item in items)
     return items if _are_same(items, new) else new
 
@@ -364,7 +385,9 @@ def expressions_of(relation: Relation) -> list[Expression]:
 
 
 def output_ids(relation: Relation) -> frozenset[int]:
-    return frozenset(column.id for column in output_columns(relation))
+    columns = output_columns(relation)
+    spend(len(columns))
+    return frozenset(column.id for column in columns)
 
 
 def reference(column: OutputColumn) -> Column:
