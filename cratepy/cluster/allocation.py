@@ -177,6 +177,30 @@ def reroute(state: ClusterState, avoided: Collection[str] = (), *, of: Iterable[
     return replace(state, tables={**state.tables, **changed})
 
 
+def reroute_after_change(before: ClusterState, after: ClusterState, avoided: Collection[str] = ()) -> ClusterState:
+    """Assign the shard copies that a command may have allowed, by changing anything that the deciders read.
+
+    Only tables with a new definition are examined, unless the change concerns all tables.
+    """
+    if _read_cluster_rules(before) != _read_cluster_rules(after):
+        return reroute(after, avoided)
+    if after.tables is before.tables:
+        return after
+    if after.setting("cluster.routing.allocation.total_shards_per_node") is not None:
+        return reroute(after, avoided)  # A copy of any table that leaves a node makes room for the others.
+    redefined = [
+        uuid
+        for uuid, table in after.tables.items()
+        if (known := before.tables.get(uuid)) is not None and known.definition is not table.definition
+    ]
+    return reroute(after, avoided, of=redefined)
+
+
+def _read_cluster_rules(state: ClusterState) -> tuple[object, ...]:
+    """Return what the deciders read for every table. Changes of membership go through :func:`change_nodes`."""
+    return state.settings_persistent, state.settings_transient, state.full_disks, state.coordination.retired
+
+
 def _is_unsettled(table: TableState, data_nodes: int) -> bool:
     """Whether a copy has no node, or there are more copies or fewer than the table asks for."""
     copies = 1 + wanted_replicas(table.definition, data_nodes)

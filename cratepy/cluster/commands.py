@@ -98,7 +98,8 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
 
     ``avoided``: nodes that get no new shard as long as there are others, because the master does not hear of them.
     """
-    return full_disks.release_moved(state, _changed_by(state, command, avoided))
+    changed = allocation.reroute_after_change(state, _changed_by(state, command, avoided), avoided)
+    return full_disks.release_moved(state, changed)
 
 
 def _changed_by(state: ClusterState, command: Command, avoided: Collection[str]) -> ClusterState:
@@ -177,9 +178,7 @@ def _changed_by(state: ClusterState, command: Command, avoided: Collection[str])
         case DropObjects():
             return drop_objects(state, command.objects)
         case DiskFilled(node_id, level):
-            noted = full_disks.note_disk(state, node_id, level)
-            # There may be room now for copies that no node could have.
-            return noted if noted is state else allocation.reroute(noted, avoided)
+            return full_disks.note_disk(state, node_id, level)
         case ShardFailed():
             return allocation.fail_shard(
                 state,

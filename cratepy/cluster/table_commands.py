@@ -261,11 +261,10 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
         before = [table.definition, *(() if command.is_for_new else _partitions(state, table))]
     after = [_with_settings(definition, command.settings) for definition in before]
     different = [new for old, new in zip(before, after, strict=True) if new != old]
-    if not different:
-        return state
-    changed = with_definitions(state, different)
-    has_same_copies = all(old.replicas == new.replicas for old, new in zip(before, after, strict=True))
-    return changed if has_same_copies else allocation.reroute(changed)
+    # The target of a running resize has to be allocated by the same rules as the table that it will replace.
+    rules = {name: value for name, value in command.settings.items() if name.startswith(("routing.", "allocation."))}
+    different += [new for old in _mirrors(state, before) if (new := _with_settings(old, rules)) != old]
+    return with_definitions(state, different) if different else state
 
 
 def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) -> TableDefinition:
