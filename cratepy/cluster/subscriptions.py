@@ -35,7 +35,7 @@ from cratepy.model.commands import (
 from cratepy.model.mirrors import MirrorSource
 from cratepy.model.names import check_relation_name
 from cratepy.model.partitions import partitions_of
-from cratepy.model.publications import PublishedTables, Subscription
+from cratepy.model.publications import PublishedTables, Subscription, is_publishable
 from cratepy.model.roles import Access
 from cratepy.model.schema import Partition, TableDefinition
 from cratepy.model.state import ClusterState, TableState
@@ -99,7 +99,8 @@ def _synced(
         if remote.partition is not None:
             partitions.setdefault(remote.partition.table_uuid, []).append(remote)
     for remote in published.tables:
-        if remote.partition is None:
+        # Publishers of earlier versions list their BLOB tables, too.
+        if remote.partition is None and is_publishable(remote.detached()):
             try:
                 state, table = _follow_table(state, subscription, remote, _take(mirrors, remote), avoided)
                 state = _follow_partitions(state, subscription, table, partitions.get(remote.uuid, ()), avoided)

@@ -10,6 +10,7 @@ import msgspec
 
 from cratepy.errors import SubscriptionRefused
 from cratepy.model.masking import masked
+from cratepy.model.names import BLOB_SCHEMA
 from cratepy.model.roles import Access, Permission, Role
 from cratepy.model.schema import TableDefinition
 
@@ -36,7 +37,7 @@ class Publication(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     tables: tuple[int, ...] | None
 
     def names(self, table: TableDefinition) -> bool:
-        return table.is_lasting and (self.tables is None or table.oid in self.tables)
+        return is_publishable(table) and (self.tables is None or table.oid in self.tables)
 
     def offers(self, table: TableDefinition, roles: Mapping[str, Role]) -> bool:
         """Whether it names the table, and its owner may publish that."""
@@ -89,6 +90,11 @@ class PublishedTables(msgspec.Struct, frozen=True, kw_only=True):
     withheld: tuple[str, ...] = ()
     #: Names of publications that were asked for and do not exist.
     unknown: tuple[str, ...] = ()
+
+
+def is_publishable(table: TableDefinition) -> bool:
+    """Return False for what no subscriber can mirror: BLOB tables, temporary tables and the targets of resizes."""
+    return table.is_lasting and table.name.schema != BLOB_SCHEMA
 
 
 def publisher_address(text: str) -> PublisherAddress:

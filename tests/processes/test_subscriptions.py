@@ -104,6 +104,24 @@ def test_rows_columns_partitions_and_tables_are_followed(nodes):
     assert subscriber.sql("DELETE FROM t WHERE id = 1")["rowcount"] == 1
 
 
+def test_blob_tables_and_closed_tables_do_not_keep_the_others_from_being_followed(nodes):
+    publisher, subscriber = nodes
+    publisher.sql("CREATE BLOB TABLE images CLUSTERED INTO 1 SHARDS")
+    for name in ("t", "shut"):
+        publisher.sql(f"CREATE TABLE {name} (id INT) CLUSTERED INTO 1 SHARDS")
+        publisher.sql(f"INSERT INTO {name} VALUES (1)")
+    publisher.sql("ALTER TABLE shut CLOSE")
+    with pytest.raises(SqlError, match="doesn't support or allow CREATE PUBLICATION"):
+        publisher.sql("CREATE PUBLICATION p FOR TABLE blob.images")
+    publisher.sql("CREATE PUBLICATION p FOR ALL TABLES")
+    assert publisher.sql("SELECT tablename FROM pg_publication_tables ORDER BY 1")["rows"] == [["shut"], ["t"]]
+    subscribe(subscriber, publisher)
+    wait_same(publisher, subscriber, "t")
+    publisher.sql("ALTER TABLE shut OPEN")
+    wait_same(publisher, subscriber, "shut")
+    publisher.sql("DROP BLOB TABLE images")
+
+
 def test_a_subscriber_gets_what_its_user_may_read(nodes):
     publisher, subscriber = nodes
     for statement in (

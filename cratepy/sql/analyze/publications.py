@@ -22,7 +22,7 @@ from cratepy.model.commands import (
 )
 from cratepy.model.expressions import Expression
 from cratepy.model.plan import CommandPlan, ReadPublicationPlan, SubscribePlan
-from cratepy.model.publications import OWNER_PERMISSIONS, Publication
+from cratepy.model.publications import OWNER_PERMISSIONS, Publication, is_publishable
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import TableDefinition
 from cratepy.model.types import TEXT
@@ -44,7 +44,7 @@ def replication_statement(context: Context, node: statement_tree.ReplicationStat
                 publication = Publication(name=node.name, owner=context.session.user, tables=oids)
                 return _command(CreatePublication(publication), "CREATE")
             _check_owner(context, "publication", node.name)
-            oids = _oids(context, node.tables or (), "ALTER PUBLICATION")
+            oids = _oids(context, node.tables or (), "ALTER PUBLICATION", is_dropped=node.action == "drop")
             return _command(AlterPublication(name=node.name, action=node.action, tables=oids), "ALTER")
         case statement_tree.CreateSubscriptionNode():
             context.is_cacheable = False  # It has a password.
@@ -75,11 +75,13 @@ def _check_owner(context: Context, kind: str, name: str, *, if_exists: bool = Fa
         raise MissingPrivilege(f"A {kind} can only be changed by the owner or a superuser")
 
 
-def _oids(context: Context, names: tuple[tuple[str, ...], ...], operation: str) -> tuple[int, ...]:
+def _oids(
+    context: Context, names: tuple[tuple[str, ...], ...], operation: str, *, is_dropped: bool = False
+) -> tuple[int, ...]:
     oids = set()
     for name in names:
         table = context.catalog.relation(name)
-        if not isinstance(table, TableDefinition):
+        if not isinstance(table, TableDefinition) or not (is_dropped or is_publishable(table)):
             raise OperationOnInaccessibleRelation(
                 f'The relation "{table.name}" doesn\'t support or allow {operation} operations'
             )
