@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
-from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, DECIMAL256_DIGITS_MAX, decimal_name
+from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, DECIMAL256_DIGITS_MAX, JSON_KINDS, decimal_name
 from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, decimal_digits
 
 _INTEGERS: Final = ("byte", "smallint", "integer", "bigint")
@@ -88,7 +88,9 @@ def _average_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | No
 
 def _extreme_sql(name: str) -> TemplateChooser:
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
-        return f"{name}({{0}}{{order}}){{filter}}" if arguments[0].kind in NATIVE_ORDER else None
+        # SQL has no least object. The engine's groups use the least JSON text to pick one of several equal objects.
+        is_native = arguments[0].kind in NATIVE_ORDER or arguments[0].kind in JSON_KINDS
+        return f"{name}({{0}}{{order}}){{filter}}" if is_native else None
 
     return choose
 

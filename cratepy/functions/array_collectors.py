@@ -6,7 +6,7 @@ constant arguments of the aggregate. Out: an Arrow array with one value per grou
 intervals, arrays) and are the reference implementations of these in the tests. A module of its own because here NumPy and Arrow do the work: numbers
 are sorted in place group by group, equal values are found by hashing them together with the number of their group.
 
-One is as exact as the other, but for the order of 0.0 and -0.0, which are equal, and of NaNs, which are last here.
+One is as exact as the other, but for the order of 0.0 and -0.0, which are equal.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.collectors import check_fraction, shown_item, topk_limit, wanted_fractions
+from cratepy.functions.comparison_keys import comparison_keys_of_array
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, to_arrow
-from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType
+from cratepy.model.types import CONSTRUCTED_KINDS, DOUBLE, ORDERED_AS_TEXT, DataType
 from cratepy.records import dataclass
 
 #: A function over one list array.
@@ -30,7 +31,7 @@ Types = tuple[DataType, ...]
 Constants = tuple[Any, ...]
 
 _NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision"})
-#: Kinds whose values are equal if their Arrow values are (of floats: if their bits are).
+#: Kinds whose values are equal if their Arrow values are (of floats: if their comparison keys are).
 _HASHED: Final = _NUMBERS | {"boolean", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "numeric", "date"} | {
     "timestamp with time zone", "timestamp without time zone"
 }  # fmt: skip
@@ -180,26 +181,43 @@ def _distinct(groups: _Groups) -> _Distinct:
         numbers, codes_found = np.divmod(found.field(0).to_numpy(), known)
         counts = found.field(1).to_numpy()
     values = encoded.dictionary.take(pa.array(codes_found, pa.int64()))
-    return _Distinct(numbers, _unhashed(values, groups.values.type), counts)
-
-
-_BITS: Final[dict[Any, Any]] = {pa.float32(): np.int32, pa.float64(): np.int64}
+    if pa.types.is_floating(groups.values.type):
+        values = _restore_zeros(values.view(groups.values.type), numbers, groups)
+    return _Distinct(numbers, values, counts)
 
 
 def _hashable(values: Any) -> Any:
-    """Floats as their bits, with one NaN."""
-    bits = _BITS.get(values.type)
-    if bits is None:
+    """Return floats as the bits of their comparison keys, and other values as they are."""
+    if not pa.types.is_floating(values.type):
         return values
-    floats = np.array(values.to_numpy(zero_copy_only=False))
-    floats[np.isnan(floats)] = np.nan
-    return pa.array(floats.view(bits))
+    return comparison_keys_of_array(values, DOUBLE).view(pa.int64() if values.type == pa.float64() else pa.int32())
 
 
-def _unhashed(values: Any, wanted: Any) -> Any:
-    if wanted not in _BITS:
-        return values
-    return pa.array(values.to_numpy(zero_copy_only=False).view(wanted.to_pandas_dtype()))
+def _first_zeros(values: Any, bounds: Any) -> tuple[Any, Any, Any]:
+    """Return the positions of all zeros, the groups that have a zero, and the position of the first zero of each."""
+    zeros = np.flatnonzero(values.to_numpy(zero_copy_only=False) == 0)
+    numbers, firsts = np.unique(np.searchsorted(bounds, zeros, side="right") - 1, return_index=True)
+    return zeros, numbers, zeros[firsts]
+
+
+def _restore_zeros(keys: Any, group_numbers: Any, groups: _Groups) -> Any:
+    """Replace the key 0.0 by the first zero of its group, which may be -0.0."""
+    _, numbers, positions = _first_zeros(groups.values, groups.bounds)
+    values = np.array(keys.to_numpy())
+    is_zero = values == 0
+    values[is_zero] = groups.values.to_numpy()[positions[np.searchsorted(numbers, group_numbers[is_zero])]]
+    return pa.array(values)
+
+
+def drop_repeated_zeros(lists: Any) -> Any:
+    """Keep only the first of 0.0 and -0.0 in each list of floats. The engine's DISTINCT takes them for different."""
+    values, bounds = lists.flatten(), _bounds(lists)
+    zeros, _, firsts = _first_zeros(values, bounds)
+    repeated = np.setdiff1d(zeros, firsts)
+    if not len(repeated):
+        return lists
+    offsets = pa.array(bounds - np.searchsorted(repeated, bounds), pa.int32())
+    return pa.ListArray.from_arrays(offsets, values.take(np.delete(np.arange(len(values)), repeated)), type=lists.type)
 
 
 def _collect_set(result: DataType) -> ArrayCollector:

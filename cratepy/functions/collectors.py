@@ -235,8 +235,12 @@ def _quantile(ordered: list[Any], fraction: float) -> Any:
     return found if isinstance(found, list) else float(found)
 
 
+def _nan_last(number: float) -> tuple[bool, float]:
+    return math.isnan(number), number
+
+
 def _percentile(types: Types, _result: DataType) -> Collector:
-    order = _interval_ms if types[0].kind == "interval" else None
+    order = _interval_ms if types[0].kind == "interval" else _nan_last
     present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == "numeric" else _present
 
     def percentile(values: list[Any], fractions: list[Any], _compression: list[Any] | None = None) -> Any:
@@ -254,7 +258,7 @@ def _median(types: Types, _result: DataType) -> Collector:
     present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == "numeric" else _present
 
     def median(values: list[Any]) -> float | None:
-        ordered = sorted(present(values))
+        ordered = sorted(present(values), key=_nan_last)
         if not ordered:
             return None
         half, odd = divmod(len(ordered), 2)

@@ -22,6 +22,7 @@ from cratepy.functions import (
     arrays,
     bits,
     catalog,
+    comparison_keys,
     conditional,
     constructed_functions,
     datetimes,
@@ -65,6 +66,7 @@ __all__ = [
 SCALARS: Final[tuple[Declaration, ...]] = (
     *arithmetic.DECLARATIONS,
     *operators.DECLARATIONS,
+    *comparison_keys.DECLARATIONS,
     *conditional.DECLARATIONS,
     *bits.DECLARATIONS,
     *mathematics.DECLARATIONS,

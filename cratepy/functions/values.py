@@ -18,7 +18,7 @@ from cratepy.errors import RowOverflow
 from cratepy.model.addresses import address_order
 from cratepy.model.canonical_texts import json_document
 from cratepy.model.ordered_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
-from cratepy.model.types import DataType
+from cratepy.model.types import DOUBLE, DataType
 
 INTEGER_RANGES: Final[dict[str, tuple[int, int]]] = {
     "byte": (-(2**7), 2**7 - 1),
@@ -113,10 +113,15 @@ def _pack_float32(value: float) -> float:
 
 
 def order_key(value: Any, data_type: DataType) -> Any:
-    """Something that Python compares as SQL compares the value; not for NULL at the top."""
+    """Something that Python compares as SQL compares the value; not for NULL at the top.
+
+    The keys of equal floats also have the same ``repr``, by which callers hash keys.
+    """
     kind = data_type.kind
     if kind in ("real", "double precision"):
-        return (1, 0.0) if math.isnan(value) else (0, value)
+        return (1, 0.0) if math.isnan(value) else (0, value + 0.0)
+    if kind in ("geo_point", "float_vector"):
+        return [order_key(number, DOUBLE) for number in value]
     if kind == "numeric":
         return decimal.Decimal(value)
     if kind == "interval":
@@ -145,6 +150,9 @@ def _json_key(value: Any) -> Any:
         return ("array", [_json_key(item) for item in value])
     if isinstance(value, bool):
         return ("boolean", value)
-    if isinstance(value, int | float | decimal.Decimal):
+    if isinstance(value, float):
+        # JSON has no NaN, so a stored object holds it as a string.
+        return ("text", "NaN") if math.isnan(value) else ("number", value + 0.0)
+    if isinstance(value, int | decimal.Decimal):
         return ("number", value)
     return ("null", 0) if value is None else ("text", value)

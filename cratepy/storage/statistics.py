@@ -60,19 +60,14 @@ def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
 
 
 def _float_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
-    """The engine compares as IEEE 754's totalOrder does: a NaN is above all numbers, one with a sign below all."""
+    """Return the bounds of floats. Every NaN is above all numbers, so there is no maximum beside one."""
     values = array.to_numpy(zero_copy_only=False) if array.null_count == 0 else array.drop_null().to_numpy()
     # Ten times faster than Arrow's kernel. A NaN anywhere makes both NaN.
     minimum, maximum = float(values.min()), float(values.max())
     if minimum == minimum:
         return minimum, maximum
-    found = pc.min_max(array)
-    minimum, maximum = found["min"].as_py(), found["max"].as_py()
-    has_sign = np.signbit(values[np.isnan(values)])
-    return (
-        None if bool(has_sign.any()) or minimum != minimum else minimum,
-        None if not bool(has_sign.all()) or maximum != maximum else maximum,
-    )
+    numbers = values[~np.isnan(values)]
+    return float(numbers.min()) if len(numbers) else None, None
 
 
 def _text_above(text: str) -> str | None:
@@ -113,8 +108,11 @@ def may_match(block: BlockStatistics, wanted: ColumnRange) -> bool:
         return True
     if block.null_count == block.rows:
         return False
+    if block.minimum is None:
+        # Earlier versions took a NaN with the sign bit for the least value, and wrote a maximum that is below it.
+        return True
     try:
-        if wanted.maximum is not None and block.minimum is not None and block.minimum > wanted.maximum:  # type: ignore[operator]
+        if wanted.maximum is not None and block.minimum > wanted.maximum:  # type: ignore[operator]
             return False
         if wanted.minimum is not None and block.maximum is not None and block.maximum < wanted.minimum:  # type: ignore[operator]
             return False

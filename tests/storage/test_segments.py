@@ -33,6 +33,7 @@ from cratepy.model.types import (
 from cratepy.storage.encoding import Encoding
 from cratepy.storage.operations import ColumnRange, Scalar, WriteBatch
 from cratepy.storage.shard import Shard
+from cratepy.storage.statistics import BlockStatistics, may_match
 from tests.storage.shards import open_shard, table
 
 CODECS = ("default", "best_compression")
@@ -277,12 +278,12 @@ RANGED: dict[str, tuple[DataType, list[Scalar]]] = {
 
 
 def in_range(value: Any, wanted: ColumnRange) -> bool:
-    """As the engine compares: NULL is in no range, NaN is above all, −NaN below."""
+    """As the engine compares: NULL is in no range, and a NaN of either sign is above all numbers."""
     if wanted.is_null is True:
         return value is None
     if value is None:
         return wanted.is_null is None and wanted.minimum is None and wanted.maximum is None
-    key = (math.copysign(1, value), 0.0) if value != value else (0, value)
+    key = (1, 0.0) if value != value else (0, value)
     above = wanted.minimum is None or (0, wanted.minimum) <= key
     return above and (wanted.maximum is None or key <= (0, wanted.maximum))
 
@@ -294,6 +295,10 @@ def ranges_of(values: list[Scalar]) -> Iterator[ColumnRange]:
             yield ColumnRange("c1", minimum, maximum)
     yield ColumnRange("c1", is_null=True)
     yield ColumnRange("c1", is_null=False)
+
+
+def test_a_maximum_that_an_earlier_version_wrote_beside_a_negative_nan_is_ignored() -> None:
+    assert may_match(BlockStatistics(minimum=None, maximum=2.5, null_count=0, rows=2), ColumnRange("c1", 100.0))
 
 
 @pytest.mark.parametrize("name", RANGED)

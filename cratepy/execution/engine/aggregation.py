@@ -14,7 +14,8 @@ that means the same is taken:
 from __future__ import annotations
 
 import decimal
-from collections.abc import Callable, Iterator, Sequence
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -24,19 +25,21 @@ import pyarrow as pa
 from cratepy.errors import SQLParseError
 from cratepy.execution.engine.expressions import SORTED_BY, Text, direction, render, sort_keys
 from cratepy.execution.engine.failures import exhausted
+from cratepy.execution.engine.float_keys import key_order
 from cratepy.execution.engine.guarding import guarded_arguments
 from cratepy.execution.engine.kernels import Stopped, encoded
 from cratepy.execution.engine.window_evaluators import window_function
 from cratepy.functions.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_OF_HALVES, SUM_OF_WHOLES
 from cratepy.functions.arithmetic import decimal_quotient
-from cratepy.functions.array_collectors import ArrayCollector, array_collector
+from cratepy.functions.array_collectors import ArrayCollector, array_collector, drop_repeated_zeros
 from cratepy.functions.collectors import Collector, collector
+from cratepy.functions.comparison_keys import FLOAT_KINDS, canonicalize_nan, comparison_key, may_hold_floats
 from cratepy.functions.distinct import exact_count
 from cratepy.functions.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, value_of
 from cratepy.functions.numeric_bounds import bounded_result
 from cratepy.functions.registry import aggregate_of, window_of
-from cratepy.functions.values import numeric_text, order_key
+from cratepy.functions.values import decimal_of, numeric_text, order_key
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, is_text
 from cratepy.model.expressions import Aggregate, Expression, Frame, FrameBound, Literal, SortKey, Window
@@ -53,7 +56,7 @@ _CHUNK_VALUES: Final = 16_384
 def aggregate(expression: Aggregate, text: Text, over: str = "", *, is_grouped: bool = False) -> str:
     """An aggregate; ``over`` is the text of its OVER, if it is used as a window function."""
     expression = guarded_arguments(_known_count(expression, text), text.may_fail)
-    if is_grouped and expression.function in _FLOAT_EXTREMES and expression.type.kind in _FLOATS:
+    if is_grouped and expression.function in _FLOAT_EXTREMES and expression.type.kind in FLOAT_KINDS:
         return arrow_cast(_FLOAT_EXTREMES[expression.function](expression, text), expression.type)
     way = _WAYS.get(expression.function)
     if way is not None:
@@ -67,7 +70,7 @@ def aggregate(expression: Aggregate, text: Text, over: str = "", *, is_grouped: 
         return _collected(expression, types, text, over)
     arguments = [
         render(argument, text) if has_columns(argument) else text.aggregated(render(argument, text))
-        for argument in expression.arguments
+        for argument in _native_arguments(expression)
     ]
     if template == SUM_OF_HALVES and (expression.is_distinct or _is_constant(expression.arguments[0])):
         template = SUM_OF_WHOLES
@@ -79,6 +82,13 @@ def aggregate(expression: Aggregate, text: Text, over: str = "", *, is_grouped: 
         filter=f"{_condition(expression, text)}{over}",
     )
     return filled if _has_wanted_type(expression) else arrow_cast(filled, expression.type)
+
+
+def _native_arguments(expression: Aggregate) -> Iterable[Expression]:
+    """Return the arguments for an aggregate of the engine, in a form in which it compares floats as SQL does."""
+    if expression.function in _FLOAT_EXTREMES:
+        return map(canonicalize_nan, expression.arguments)
+    return map(comparison_key, expression.arguments) if expression.is_distinct else expression.arguments
 
 
 #: Sums of logarithms, out of which a row that leaves the frame is taken again: minus infinity, of 0, would stay.
@@ -103,7 +113,7 @@ def _condition(expression: Aggregate, text: Text, *more: str) -> str:
 
 
 def _order(keys: Sequence[SortKey], text: Text) -> str:
-    return " ORDER BY " + sort_keys(keys, text) if keys else ""
+    return " ORDER BY " + sort_keys(key_order(keys), text) if keys else ""
 
 
 # --- ways of their own -----------------------------------------------------------------------------------------------
@@ -148,7 +158,6 @@ def _largest_float(expression: Aggregate, text: Text) -> str:
     return f"CASE WHEN {has_nan} THEN {not_a_number} ELSE coalesce({largest}, {lowest}) END"
 
 
-_FLOATS: Final = frozenset({"real", "double precision"})
 _FLOAT_EXTREMES: Final = {"min": _least_float, "any_value": _least_float, "max": _largest_float}
 
 
@@ -213,7 +222,7 @@ def _collected(expression: Aggregate, types: tuple[DataType, ...], text: Text, o
     if is_told_apart and all(_is_constant(argument) for argument in rest):
         constants = tuple(value_of(argument, NO_COLUMNS, text.context) for argument in rest)
     collected = expression.arguments if constants is None else (first,)
-    values = [_accounted(argument, text) for argument in collected]
+    values = [_accounted(canonicalize_nan(one) if expression.is_distinct else one, text) for one in collected]
     distinct, inside = "", _order(expression.order_by, text)
     if expression.is_distinct and is_told_apart:
         # The engine orders distinct values by themselves only, and knows them by their text.
@@ -222,6 +231,9 @@ def _collected(expression: Aggregate, types: tuple[DataType, ...], text: Text, o
     tail = f"{_condition(expression, text)}{over}"
     arrays = [f"array_agg({distinct}{value}{inside}){tail}" for value in values]
     lists = [DataType("array", element=argument.type) for argument in collected]
+    if distinct and first.type.kind in FLOAT_KINDS:
+        kind = arrow_type(lists[0])
+        arrays[0] = f"{text.kernel(('zeros', kind), lambda: drop_repeated_zeros, [kind], kind)}({arrays[0]})"
 
     def make() -> Callable[..., Any]:
         fast = None if constants is None else array_collector(expression.function, types, expression.type, constants)
@@ -246,7 +258,8 @@ def _is_distinct_in_engine(expression: Aggregate) -> bool:
     first, *rest = expression.arguments
     keys = [key.expression for key in expression.order_by if has_columns(key.expression)]
     is_in_order = not keys or (first.type.kind not in SORTED_BY and all(key == first for key in keys))
-    return is_in_order and all(map(_is_constant, rest))
+    has_nested_floats = may_hold_floats(first.type) and first.type.kind not in FLOAT_KINDS
+    return is_in_order and not has_nested_floats and all(map(_is_constant, rest))
 
 
 def _without_repetitions(compute: Collector, types: Sequence[DataType]) -> Collector:
@@ -336,7 +349,7 @@ def window(expression: Window, text: Text) -> str:
         parts.append("ORDER BY " + sort_keys(expression.order_by, text))
     if expression.frame is not None:
         _refuse_unequal_offsets(expression.frame, expression.order_by)
-        parts.append(_frame(expression.frame, text))
+        parts.append(_frame(expression.frame, expression.order_by, text))
     over = f" OVER ({' '.join(parts)})"
     declaration = window_of(expression.function)
     if declaration is None:
@@ -405,11 +418,16 @@ def _refuse_unequal_offsets(frame: Frame, keys: Sequence[SortKey]) -> None:
             raise SQLParseError(f"RANGE with an offset of type `{offset}` is not possible for an order by `{key.name}`")
 
 
-def _frame(frame: Frame, text: Text) -> str:
-    return f"{frame.unit.upper()} BETWEEN {_bound(frame.start, text)} AND {_bound(frame.end, text)}"
+def _frame(frame: Frame, keys: Sequence[SortKey], text: Text) -> str:
+    has_fractions = frame.unit == "range" and any(key.expression.type.kind in _FRACTIONAL for key in keys)
+    start, end = (_bound(bound, text, has_fractions=has_fractions) for bound in (frame.start, frame.end))
+    return f"{frame.unit.upper()} BETWEEN {start} AND {end}"
 
 
-def _bound(bound: FrameBound, text: Text) -> str:
+_FRACTIONAL: Final = FLOAT_KINDS | {"numeric"}
+
+
+def _bound(bound: FrameBound, text: Text, *, has_fractions: bool) -> str:
     kind = bound.kind.replace("_", " ").upper()
     if bound.offset is None:
         return kind
@@ -417,6 +435,11 @@ def _bound(bound: FrameBound, text: Text) -> str:
     if isinstance(value, list):
         months, days, milliseconds = value
         shown = f"INTERVAL '{months} months {days} days {milliseconds / 1000:.3f} seconds'"
+    elif value is None:
+        raise SQLParseError("Frame offset must not be null")
+    elif not 0 <= float(value) < math.inf:
+        raise SQLParseError("Frame offset must be finite and must not be negative")
     else:
-        shown = str(int(value))
+        number = decimal_of(value).copy_abs()
+        shown = format(number, "f") if has_fractions else str(int(number))
     return f"{shown} {kind}"

@@ -22,6 +22,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.decorrelate import without_subqueries
 from cratepy.execution.engine.expressions import Text
+from cratepy.execution.engine.float_keys import apply_comparison_keys
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
 from cratepy.execution.engine.kernels import BatchTooLarge, Notes, encoded, weighed
 from cratepy.execution.engine.layout import (
@@ -301,7 +302,7 @@ class Engine:
         way: Way,
     ) -> _Fragment:
         bound, inputs = bind(relation, given, context)
-        flat = without_subqueries(bound)
+        flat = apply_comparison_keys(without_subqueries(bound))
         memory_bytes = self.memory_of(context)
         text = Text(context, notes, memory_bytes)
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)

@@ -45,6 +45,7 @@ from cratepy.execution.engine.quantified import (
 from cratepy.functions import failing
 from cratepy.functions.cast_kernels import cast_kernel, cast_name
 from cratepy.functions.casts import convert, tried
+from cratepy.functions.comparison_keys import canonicalize_nan, comparison_key
 from cratepy.functions.engine_casts import arrow_cast, arrow_name, native_cast
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, row_function, value_of
 from cratepy.functions.patterns import like_pattern, like_tests
@@ -324,7 +325,8 @@ def _call(expression: Call, text: Text) -> str:
     types = tuple(argument.type for argument in expression.arguments)
     result = expression.type
     template = declaration.sql if isinstance(declaration.sql, str | None) else declaration.sql(types, result)
-    arguments = [render(argument, text) for argument in expression.arguments]
+    given = expression.arguments if template is None else _comparison_operands(expression)
+    arguments = [render(argument, text) for argument in given]
     if expression.function in _EQUALITIES:
         are_constant = [not has_columns(argument) for argument in expression.arguments]
         if any(are_constant):
@@ -342,6 +344,16 @@ def _call(expression: Call, text: Text) -> str:
     if template is not None:
         return template.format(*arguments, args=", ".join(arguments))
     return _kernel_call(expression.function, types, result, arguments, text)
+
+
+def _comparison_operands(call: Call) -> Sequence[Expression]:
+    """Return the arguments of a call of the engine's own SQL; those of a comparison become comparison keys."""
+    if call.function not in _DECIMAL_COMPARISONS and call.function not in _NULL_SAFE:
+        return call.arguments
+    # The engine's operators take the two zeros for equal by themselves. Its merge joins do not.
+    may_join = all(map(has_columns, call.arguments))
+    needs_keys = may_join or call.arguments[0].type.kind == "composite"
+    return [(comparison_key if needs_keys else canonicalize_nan)(argument) for argument in call.arguments]
 
 
 def _quantified(expression: Call, text: Text) -> str | None:
@@ -567,13 +579,13 @@ def _in_list(expression: InList, text: Text) -> str:
         if constants := tuple(item for item in expression.items if not has_columns(item)):
             tests.append(_in_list(InList(operand, constants), text))
         return f"({joined(tests, 'OR')})"
-    rendered = [(render(item, text), arrow_cast("NULL", item.type)) for item in expression.items]
+    rendered = [(render(comparison_key(item), text), arrow_cast("NULL", item.type)) for item in expression.items]
     items = [item for item, null in rendered if item != null]
     # A NULL among them is put beside: the engine makes `a NOT IN (NULL) AND a IN (1)` to `a IN (1)`.
     null = "" if len(items) == len(rendered) else arrow_cast("NULL", expression.type)
     if not items:
         return null
-    found = f"({text.compared(render(operand, text))} IN ({', '.join(items)}))"
+    found = f"({text.compared(render(comparison_key(operand), text))} IN ({', '.join(items)}))"
     return f"({found} OR {null})" if null else found
 
 
@@ -586,7 +598,11 @@ def _equalities(expression: InList, items: Sequence[Expression], text: Text) -> 
 
 
 def sort_keys(keys: Sequence[SortKey], text: Text) -> str:
-    return ", ".join(_sort_key(key, text) for key in keys)
+    """Render an order. A key that repeats an earlier one decides nothing, and fails inside of an aggregate."""
+    directions: dict[str, str] = {}
+    for key in keys:
+        directions.setdefault(_sort_value(key.expression, text), direction(key))
+    return ", ".join(map("".join, directions.items()))
 
 
 #: Kinds that the engine has no order for → the function whose values have it, and their type.
@@ -597,12 +613,11 @@ SORTED_BY: Final = {
 }
 
 
-def _sort_key(key: SortKey, text: Text) -> str:
-    expression = key.expression
+def _sort_value(expression: Expression, text: Text) -> str:
     if expression.type.kind in SORTED_BY:
         function, result = SORTED_BY[expression.type.kind]
         expression = Call(function, (expression,), result)
-    return f"{render(expression, text)}{direction(key)}"
+    return render(expression, text)
 
 
 def direction(key: SortKey) -> str:

@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.kernels import encoded
+from cratepy.functions.comparison_keys import FLOAT_KINDS, comparison_keys_of_array
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type
 from cratepy.model.types import DataType
@@ -59,14 +60,14 @@ def _comparable(array: Any, data_type: DataType) -> Any:
     """The array as one whose bytes are equal where its values are."""
     if data_type.kind in _TEXTS:
         return array.cast(pa.string())
-    return pc.add(array, pa.scalar(0.0, array.type)) if data_type.kind in ("real", "double precision") else array
+    return comparison_keys_of_array(array, data_type) if data_type.kind in FLOAT_KINDS else array
 
 
 def deciding_value(symbol: str, values: Sequence[Any], *, is_all: bool) -> Any:
     """The value by whose comparison alone ANY is true or ALL is false; None: there is not a single one."""
     known = [value for value in values if value is not None]
     if symbol in ("<>", "="):
-        return known[0] if len(set(known)) == 1 else None
+        return known[0] if known and not differ(known) else None
     extreme = (_ALL_EXTREMES if is_all else _ANY_EXTREMES).get(symbol)
     if extreme is None or not known or any(isinstance(value, float) and math.isnan(value) for value in known):
         return None
@@ -75,7 +76,8 @@ def deciding_value(symbol: str, values: Sequence[Any], *, is_all: bool) -> Any:
 
 def differ(values: Sequence[Any]) -> bool:
     """Whether two of the values are different: then every operand is unequal to one of them."""
-    return len({value for value in values if value is not None}) > 1
+    # Python takes each NaN for a value of its own.
+    return len({value if value == value else "NaN" for value in values if value is not None}) > 1
 
 
 def repeated(values: list[Any], data_type: DataType) -> Callable[[Any], Any]:

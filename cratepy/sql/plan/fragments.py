@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy.functions.comparison_keys import may_hold_floats
 from cratepy.model.expressions import Column
 from cratepy.model.plan import Broadcast, Gather, HashPartition, Output, Phase, ShardSource
 from cratepy.model.relations import ExchangeInput, Item, Project, Relation, output_columns
@@ -26,10 +27,8 @@ from cratepy.sql.plan.walk import operators
 #: Sets of columns with equal values: rows that agree on one column of each set are on one node.
 Partitioning = tuple[frozenset[int], ...]
 
-#: Kinds that are not partitioned by: equal floats may differ in their bits (0.0, -0.0), the others have no hash.
-_UNHASHABLE_KINDS: Final = frozenset(
-    {"real", "double precision", "array", "object", "geo_point", "geo_shape", "float_vector", "oidvector", "record"}
-)
+#: Kinds that have no hash. Nor are rows partitioned by anything with floats, whose equal values may differ in bits.
+_UNHASHABLE_KINDS: Final = frozenset({"array", "oidvector"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -141,7 +140,7 @@ def merged_shards(fragments: Sequence[Fragment]) -> tuple[ShardSource, ...]:
 
 def is_partitionable(data_type: DataType) -> bool:
     """Whether equal values of the type surely have equal hashes."""
-    return data_type.kind not in _UNHASHABLE_KINDS
+    return data_type.kind not in _UNHASHABLE_KINDS and not may_hold_floats(data_type)
 
 
 def computed(fragment: Fragment, items: Sequence[Item]) -> Fragment:

@@ -1,0 +1,126 @@
+"""Maps floats, and values that contain floats, to keys that have the same bits when SQL takes the values for equal.
+
+As in PostgreSQL, -0.0 equals 0.0, and every NaN equals every other NaN and is greater than all numbers. The engine
+sorts and hashes floats by their bits, so a NaN with the sign bit (which ``inf - inf`` and ``-x`` produce) would be the
+least value, and -0.0 would come before 0.0. The engine therefore compares, sorts, groups and joins keys instead of
+values. A key has the type of its value, with 0.0 in place of -0.0 and one positive NaN in place of all others.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.constructed import composite_parts, composite_text
+from cratepy.functions.engine_casts import arrow_cast
+from cratepy.functions.kernel_results import flags, numbers, plain_texts
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.model import compute as pc
+from cratepy.model.expressions import Call, Cast, Expression, Literal
+from cratepy.model.types import BOOLEAN, DataType
+
+FLOAT_KINDS: Final = frozenset({"real", "double precision"})
+_KINDS_WITH_FLOATS: Final = FLOAT_KINDS | {"geo_point", "float_vector", "geo_shape", "object", "record"}
+#: Matches a negative zero in JSON text, or else a whole string, so that the contents of strings are skipped.
+_JSON_NEGATIVE_ZERO: Final = re.compile(r'("(?:[^"\\]++|\\.)*+")|-(0\.0)(?![0-9eE])')
+
+
+def may_hold_floats(data_type: DataType) -> bool:
+    """Return whether values of the type are floats or may contain some."""
+    if data_type.element is not None:
+        return may_hold_floats(data_type.element)
+    if data_type.kind == "composite":
+        return any(may_hold_floats(field.type) for field in data_type.attributes)
+    return data_type.kind in _KINDS_WITH_FLOATS
+
+
+def needs_comparison_key(expression: Expression) -> bool:
+    """Return whether equal values of the expression may differ in the bits of a float."""
+    is_from_integer = isinstance(expression, Cast) and expression.argument.type.is_integer
+    return may_hold_floats(expression.type) and not is_from_integer
+
+
+def comparison_key(expression: Expression) -> Expression:
+    """Return the expression that the engine compares in place of this one; without floats that is the same one."""
+    return Call("_comparison_key", (expression,), expression.type) if needs_comparison_key(expression) else expression
+
+
+def canonicalize_nan(expression: Expression) -> Expression:
+    """Return a float with one NaN for all NaNs, which no client can tell from the original. Other types pass."""
+    is_float = expression.type.kind in FLOAT_KINDS and needs_comparison_key(expression)
+    return Call("_canonical_nan", (expression,), expression.type) if is_float else expression
+
+
+def has_negative_reciprocal(number: Expression) -> Expression:
+    """Return a condition that tells -0.0 from 0.0: it is true for -0.0 and for finite negative numbers."""
+    reciprocal = Call("op_/", (Literal(1.0, number.type), number), number.type)
+    return Call("op_<", (reciprocal, Literal(0.0, number.type)), BOOLEAN)
+
+
+def _key_of_value(value: Any, data_type: DataType) -> Any:
+    if isinstance(value, float):
+        return math.nan if math.isnan(value) else value + 0.0
+    if isinstance(value, list):
+        return [_key_of_value(item, data_type.element or data_type) for item in value]
+    if isinstance(value, dict):
+        return {name: _key_of_value(item, data_type) for name, item in value.items()}
+    if value is not None and data_type.kind == "composite":
+        parts = zip(composite_parts(value, data_type), data_type.attributes, strict=True)
+        return composite_text([_key_of_value(part, field.type) for part, field in parts], data_type)
+    return value
+
+
+def comparison_keys_of_array(array: pa.Array, data_type: DataType) -> pa.Array:
+    """Return the comparison key of each value of an Arrow array."""
+    if pa.types.is_floating(array.type):
+        return pc.if_else(pc.is_nan(array), pa.scalar(math.nan, array.type), pc.add(array, pa.scalar(0.0, array.type)))
+    if pa.types.is_list(array.type):
+        offsets = pa.array(np.append(0, numbers(pc.list_value_length(array)).cumsum()), pa.int32())
+        elements = comparison_keys_of_array(array.flatten(), data_type.element or data_type)
+        return pa.ListArray.from_arrays(offsets, elements, type=array.type, mask=array.is_null())
+    # Objects and composite values are strings, in which NaN has only one spelling.
+    strings = plain_texts(array)
+    is_suspect = pc.match_substring_regex(strings, r"-0\.0(\D|$)")
+    if not flags(is_suspect).any():
+        return array
+    keys = [
+        _key_of_value(string, data_type) if data_type.kind == "composite" else _JSON_NEGATIVE_ZERO.sub(r"\1\2", string)
+        for string in strings.filter(is_suspect).to_pylist()
+    ]
+    return pc.replace_with_mask(strings, is_suspect, pa.array(keys, strings.type)).cast(array.type)
+
+
+def _key_kernel(_arguments: tuple[DataType, ...], result: DataType) -> Callable[[pa.Array], pa.Array]:
+    return lambda array: comparison_keys_of_array(array, result)
+
+
+def _canonical_nan_sql(_arguments: tuple[DataType, ...], result: DataType) -> str:
+    return "nanvl({0}, " + arrow_cast("'NaN'", result) + ")"
+
+
+def _key_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
+    if result.kind not in FLOAT_KINDS:
+        return None
+    return f"({_canonical_nan_sql(arguments, result)} + {arrow_cast('0', result)})"
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(
+        name="_comparison_key",
+        signatures=signatures("double -> double", "real -> real", "double[] -> double[]", "object -> object"),
+        row_of=lambda _arguments, result: lambda value: _key_of_value(value, result),
+        sql=_key_sql,
+        arrow=_key_kernel,
+    ),
+    Declaration(
+        name="_canonical_nan",
+        signatures=signatures("double -> double", "real -> real"),
+        row=lambda value: math.nan if math.isnan(value) else value,
+        sql=_canonical_nan_sql,
+    ),
+)
