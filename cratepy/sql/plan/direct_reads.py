@@ -20,7 +20,20 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, InList, Literal, conjuncts, disjuncts
+from cratepy.functions.comparison_keys import FLOAT_KINDS
+from cratepy.model.expressions import (
+    Aggregate,
+    Branch,
+    Call,
+    Case,
+    Cast,
+    Column,
+    Expression,
+    InList,
+    Literal,
+    conjuncts,
+    disjuncts,
+)
 from cratepy.model.relations import (
     Aggregation,
     Item,
@@ -39,7 +52,7 @@ from cratepy.model.relations import (
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.subcolumns import known_key_part
-from cratepy.model.types import INTEGER_KINDS
+from cratepy.model.types import BOOLEAN, INTEGER_KINDS, DataType
 from cratepy.records import dataclass
 from cratepy.sql.plan.placement import shard_sources
 from cratepy.sql.plan.rules.columns import prune_columns
@@ -219,7 +232,8 @@ def _listed(predicate: Expression, sources: dict[int, str], *, is_by_id: bool) -
                 if not is_known or element is None or element.kind != operand.type.kind or element.kind == "numeric":
                     continue
                 others = conjunction([other for i, other in enumerate(parts) if i != place])
-                return _Pinned((), others, is_by_id, key_list=array)
+                keys = _with_both_zeros(array, element) if element.kind in FLOAT_KINDS else array
+                return _Pinned((), others, is_by_id, key_list=keys)
             case _:
                 continue
     return None
@@ -246,7 +260,8 @@ def _residual(predicate: Expression, sources: dict[int, str]) -> Expression | No
 
 def _different(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Expression, ...], ...]:
     if all(isinstance(value, Literal) for key in keys for value in key):
-        seen = {tuple(value.value for value in key if isinstance(value, Literal)): key for key in keys}
+        # Their texts tell 0.0 from -0.0.
+        seen = {tuple(str(value.value) for value in key if isinstance(value, Literal)): key for key in keys}
         return tuple(seen.values())
     return tuple(keys)
 
@@ -285,7 +300,25 @@ def _one_of(operand: Expression, values: Sequence[Expression], sources: dict[int
     known = [value for value in values if not (isinstance(value, Literal) and value.value is None)]
     if column.type.kind == "numeric" and any(value.type != column.type for value in known):
         return None  # Equal numbers of different scale have different texts, and the text is the key.
+    if column.type.kind in FLOAT_KINDS:
+        known = [key for value in known for key in _equal_floats(value)]
     return KeySet(tuple({source: value} for value in known), is_exact=True)
+
+
+def _equal_floats(value: Expression) -> list[Expression]:
+    """Return the keys that equal a float: 0.0 and -0.0 are equal, but their rows have different ids."""
+    if isinstance(value, Literal):
+        return [value, Literal(-float(value.value), value.type)] if value.value == 0 else [value]
+    is_zero = Call("op_=", (value, Literal(0.0, value.type)), BOOLEAN)
+    other_zero = Branch(is_zero, Call("op_negate", (value,), value.type))
+    return [value, Case((other_zero,), Literal(None, value.type), value.type)]
+
+
+def _with_both_zeros(array: Expression, element: DataType) -> Expression:
+    """Return an array of floats with both 0.0 and -0.0 appended if it contains a zero."""
+    has_zero = Call("op_any_=", (Literal(0.0, element), array), BOOLEAN)
+    extended = Call("array_cat", (array, Literal([0.0, -0.0], array.type)), array.type)
+    return Case((Branch(has_zero, extended),), array, array.type)
 
 
 def _all_of(found: list[KeySet | None]) -> KeySet | None:
