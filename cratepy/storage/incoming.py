@@ -8,20 +8,22 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 import google_crc32c
 import msgspec
 
-from cratepy.errors import ShardFailed
+from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.storage import manifest as manifests
 from cratepy.storage import translog as translogs
 from cratepy.storage.filesystem import AppendFile, FileSystem
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.segment import PREFIX, segment_name
 
-_SUFFIX: Final = ".incoming"
+#: Ends the name of the directory that holds the files until all of them have arrived.
+INCOMING_SUFFIX: Final = ".incoming"
 _CHUNK_BYTES: Final = 1 << 20
 
 
@@ -58,13 +60,23 @@ class IncomingCopy:
     def __init__(self, files: FileSystem, directory: Path, manifest: Manifest, *, allocation_id: str) -> None:
         self._files = files
         self._directory = directory
-        self._place = directory.with_name(directory.name + _SUFFIX)
+        self._place = directory.with_name(directory.name + INCOMING_SUFFIX)
         self._manifest = msgspec.structs.replace(manifest, allocation_id=allocation_id)
         self._entries = dict(files_of(manifest))
         for name in self._entries:
             if any(part in ("", ".", "..") for part in name.split("/")):
                 raise ShardFailed(f"{name!r} is no name of a shard's file")
         self._arriving: dict[str, _Arriving] = {}
+        self._is_closed = False
+        #: Held while files or directories are created, so that none appears after :meth:`close` has returned.
+        self._lock = threading.Lock()
+
+    @contextmanager
+    def _lock_unless_closed(self) -> Iterator[None]:
+        with self._lock:
+            if self._is_closed:
+                raise StaleRouting(f"{self._place} is not wanted any more")
+            yield
 
     @property
     def total(self) -> tuple[int, int]:
@@ -77,14 +89,15 @@ class IncomingCopy:
 
     def wanted(self) -> list[str]:
         """The files that are not there, or not whole."""
-        self._files.make_directory(self._place)
-        known = set(self._files.names(self._place))
-        folders = sorted({name.split("/")[0] for name in self._entries if "/" in name})
-        for name in sorted(known - {*folders, *self._entries}):
-            remove = self._files.remove_tree if name.startswith(PREFIX) else self._files.unlink
-            remove(self._place / name)
-        for folder in folders:
-            self._files.make_directory(self._place / folder)
+        with self._lock_unless_closed():
+            self._files.make_directory(self._place)
+            known = set(self._files.names(self._place))
+            folders = sorted({name.split("/")[0] for name in self._entries if "/" in name})
+            for name in sorted(known - {*folders, *self._entries}):
+                remove = self._files.remove_tree if name.startswith(PREFIX) else self._files.unlink
+                remove(self._place / name)
+            for folder in folders:
+                self._files.make_directory(self._place / folder)
         return [name for name, entry in self._entries.items() if not self._is_whole(self._place / name, entry)]
 
     def _is_whole(self, path: Path, entry: FileEntry) -> bool:
@@ -100,10 +113,11 @@ class IncomingCopy:
         entry = self._entries[name]
         arriving = self._arriving.get(name)
         if arriving is None:
-            arriving = self._arriving.setdefault(name, _Arriving(self._files.create(self._place / name)))
+            with self._lock_unless_closed():
+                arriving = self._arriving.setdefault(name, _Arriving(self._files.create(self._place / name)))
         with arriving.lock:
             if arriving.file is None:
-                raise ShardFailed(f"{name} arrives for an attempt that is over")
+                raise (StaleRouting if self._is_closed else ShardFailed)(f"{name} arrives for an attempt that is over")
             arriving.file.write(data)
             arriving.size += len(data)
             arriving.checksum = google_crc32c.extend(arriving.checksum, data)
@@ -120,7 +134,9 @@ class IncomingCopy:
         return arriving is not None and arriving.size == self._entries[name].size
 
     def close(self) -> None:
-        """Let go of files that are not complete."""
+        """Close the files that are not complete. Every later call that would write raises StaleRouting."""
+        with self._lock:
+            self._is_closed = True
         for arriving in list(self._arriving.values()):
             arriving.close()
 
@@ -132,11 +148,14 @@ class IncomingCopy:
     def finish(self, *, file_id: bytes) -> None:
         """Put the copy in its place, durably; what was there goes. No copy may be open in it."""
         manifest, files = self._manifest, self._files
-        for segment in manifest.segments:
-            files.sync_directory(self._place / segment_name(segment.number))
-        translogs.create_translog(files, self._place, generation=manifest.translog_generation, file_id=file_id).close()
-        manifests.write_manifest(files, self._place, manifest)
-        if files.exists(self._directory):
-            files.remove_tree(self._directory)
-        files.rename(self._place, self._directory)
-        files.sync_directory(self._directory.parent)
+        with self._lock_unless_closed():
+            for segment in manifest.segments:
+                files.sync_directory(self._place / segment_name(segment.number))
+            translogs.create_translog(
+                files, self._place, generation=manifest.translog_generation, file_id=file_id
+            ).close()
+            manifests.write_manifest(files, self._place, manifest)
+            if files.exists(self._directory):
+                files.remove_tree(self._directory)
+            files.rename(self._place, self._directory)
+            files.sync_directory(self._directory.parent)

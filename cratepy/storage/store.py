@@ -11,7 +11,9 @@ A module of its own because shards share a committer, a column cache and the mem
 from __future__ import annotations
 
 import threading
+import weakref
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +25,7 @@ from cratepy.storage.columns import ColumnCache
 from cratepy.storage.committer import Committer
 from cratepy.storage.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.follower import Following
-from cratepy.storage.incoming import IncomingCopy
+from cratepy.storage.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.shard import Shard
 
@@ -45,8 +47,11 @@ class ShardStore:
         self._committer = Committer()
         self._shards: dict[tuple[str, int], Shard] = {}
         self._by_table: dict[str, dict[int, Shard]] = {}
-        #: Held by who opens a copy of the shard: a replica may be asked to follow while it is told to lead.
+        #: Held while a copy of the shard is opened or closed: a replica may be asked to follow while it is told to
+        #: lead, and both steps write files, which must not happen while the table's directory is deleted.
         self._opening: dict[tuple[str, int], threading.Lock] = {}
+        #: The copies whose files are arriving, by table uuid, shard and directory name.
+        self._incoming = weakref.WeakValueDictionary[tuple[str, int, str], IncomingCopy]()
         #: What :meth:`shards` gives, until one is opened or closed.
         self._sorted: list[Shard] | None = None
         self._buffer_share = 0
@@ -80,14 +85,16 @@ class ShardStore:
         (damaged, not there) and OSError; of one that follows Diverged, too. Another copy of the shard that is open here is closed first.
         Blocks for as long as the replay takes; other shards go on meanwhile.
         """
-        with self._lock:
-            opening = self._opening.setdefault((definition.uuid, shard), threading.Lock())
-        with opening:
+        with self._get_opening_lock(definition.uuid, shard):
             if not is_wanted():
                 raise StaleRouting(f"copy {allocation_id} of [{definition.name}][{shard}] is not wanted any more")
             return self._open_shard(
                 definition, shard, allocation_id, primary_term=primary_term, create=create, following=following
             )
+
+    def _get_opening_lock(self, table_uuid: str, shard: int) -> threading.Lock:
+        with self._lock:
+            return self._opening.setdefault((table_uuid, shard), threading.Lock())
 
     def _open_shard(
         self,
@@ -99,7 +106,7 @@ class ShardStore:
         create: bool,
         following: Following | None,
     ) -> Shard:
-        self.close_shard(definition.uuid, shard)
+        self._close_shard(definition.uuid, shard)
         directory = self._path / definition.uuid / str(shard) / allocation_id
         self._files.make_directory(self._path)
         try:
@@ -155,7 +162,10 @@ class ShardStore:
     def incoming(self, table_uuid: str, shard: int, allocation_id: str, manifest: Manifest) -> IncomingCopy:
         """Where the files of a copy go that another node sends; then it is opened as any other."""
         directory = self._path / table_uuid / str(shard) / allocation_id
-        return IncomingCopy(self._files, directory, manifest, allocation_id=allocation_id)
+        incoming = IncomingCopy(self._files, directory, manifest, allocation_id=allocation_id)
+        with self._lock:
+            self._incoming[table_uuid, shard, allocation_id + INCOMING_SUFFIX] = incoming
+        return incoming
 
     def shard(self, table_uuid: str, shard: int) -> Shard | None:
         """The copy here that is written to and read, if there is one that leads."""
@@ -186,6 +196,16 @@ class ShardStore:
 
     def close_shard(self, table_uuid: str, shard: int) -> None:
         """Close a shard and keep its files; not open is fine."""
+        with self._get_opening_lock(table_uuid, shard):
+            self._close_shard(table_uuid, shard)
+
+    def close_copy(self, copy: Shard) -> None:
+        """Close this copy and keep its files. Another copy of its shard that was opened meanwhile stays open."""
+        with self._get_opening_lock(copy.table_uuid, copy.shard):
+            if self.copy(copy.table_uuid, copy.shard) is copy:
+                self._close_shard(copy.table_uuid, copy.shard)
+
+    def _close_shard(self, table_uuid: str, shard: int) -> None:
         with self._lock:
             found = self._shards.pop((table_uuid, shard), None)
             if found is not None:
@@ -198,11 +218,17 @@ class ShardStore:
         if found is not None:
             found.close()
 
-    def remove_copy(self, table_uuid: str, shard: int, allocation_id: str) -> None:
-        """Delete the files of a copy that is not open."""
-        copy = self.copy(table_uuid, shard)
-        assert copy is None or copy.allocation_id != allocation_id
-        self._remove(self._path / table_uuid / str(shard) / allocation_id)
+    def remove_copy(self, table_uuid: str, shard: int, allocation_id: str) -> bool:
+        """Close and delete a directory as :meth:`copies_on_disk` names it. Return False if it did not exist."""
+        with self._lock:
+            incoming = self._incoming.get((table_uuid, shard, allocation_id))
+        if incoming is not None:
+            incoming.close()
+        with self._get_opening_lock(table_uuid, shard):
+            copy = self.copy(table_uuid, shard)
+            if copy is not None and copy.allocation_id == allocation_id:
+                self._close_shard(table_uuid, shard)
+            return self._remove(self._path / table_uuid / str(shard) / allocation_id)
 
     def copies_on_disk(self) -> list[tuple[str, int, str]]:
         """(table uuid, shard, allocation id) of every copy that has files here."""
@@ -223,13 +249,21 @@ class ShardStore:
             self.close_shard(table_uuid, shard.shard)
 
     def remove_table(self, table_uuid: str) -> None:
-        """Close a table's shards and delete their files.
+        """Close a table's shards and delete their files, including copies that are being opened or received.
 
         Not durably: a commit of the file system's journal for every DROP TABLE would hold up the next statements, and
         files that a power cut brings back are found and deleted by the next start, which knows what was dropped.
         """
-        self.close_table(table_uuid)
-        self._files.remove_tree(self.table_path(table_uuid))
+        with self._lock:
+            incoming = [copy for key, copy in self._incoming.items() if key[0] == table_uuid]
+            shards = sorted(shard for uuid, shard in self._opening if uuid == table_uuid)
+        for copy in incoming:
+            copy.close()
+        with ExitStack() as locks:
+            for shard in shards:
+                locks.enter_context(self._get_opening_lock(table_uuid, shard))
+                self._close_shard(table_uuid, shard)
+            self._files.remove_tree(self.table_path(table_uuid))
         self._named.discard(table_uuid)
         with self._lock:
             for key in [key for key, opening in self._opening.items() if key[0] == table_uuid and not opening.locked()]:
@@ -243,10 +277,12 @@ class ShardStore:
         """Tables that have files here, open or not: what a node may still have to remove."""
         return self._files.names(self._path) if self._files.exists(self._path) else []
 
-    def _remove(self, directory: Path) -> None:
-        if self._files.exists(directory):
-            self._files.remove_tree(directory)
-            self._files.sync_directory(directory.parent)
+    def _remove(self, directory: Path) -> bool:
+        if not self._files.exists(directory):
+            return False
+        self._files.remove_tree(directory)
+        self._files.sync_directory(directory.parent)
+        return True
 
     def when_durable(self, shard: Shard, position: int, done: Callable[[BaseException | None], None]) -> None:
         """Call ``done`` on the committer's thread: None once ``position`` is durable, else the ShardFailed.

@@ -13,6 +13,7 @@ import trio
 
 from cratepy import limits
 from cratepy.execution.cpu import Workers
+from cratepy.execution.distributed.runs import RunTable
 from cratepy.model.state import ClusterState
 
 if TYPE_CHECKING:
@@ -25,15 +26,16 @@ logger = logging.getLogger(__name__)
 class Leftovers:
     """See the module."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers) -> None:
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: RunTable) -> None:
         self._cluster = cluster
         self._store = store
         self._workers = workers
+        self._runs = runs
         #: Copies (table uuid, shard, allocation id) that may have to go.
         self._suspects: set[tuple[str, int, str]] = set()
 
     def add(self, table_uuid: str, shard: int, allocation_id: str) -> None:
-        """The copy was closed, because the state does not have it here any more."""
+        """Delete the copy once it is not needed: it was closed, or may have been given up while it was made."""
         self._suspects.add((table_uuid, shard, allocation_id))
 
     async def run(self) -> None:
@@ -41,32 +43,39 @@ class Leftovers:
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
         self._suspects.update(await self._workers.files(self._store.copies_on_disk))
         while True:
-            state = self._cluster.state
             if self._suspects and self._cluster.has_master:
                 for suspect in sorted(self._suspects):
-                    if suspect[0] not in state.tables or is_needed(state, *suspect):
-                        continue
-                    self._suspects.discard(suspect)
-                    await self._remove(*suspect)
-                # Those of dropped tables go with them. One that is open is in use; a former primary is named until its node was heard.
-                self._suspects = {
-                    one
-                    for one in self._suspects
-                    if one[0] in state.tables and not (self._is_open(*one) and _is_named(state, *one))
-                }
+                    await self._examine(suspect)
             await trio.sleep(limits.LEFTOVERS_WATCH_S)
+
+    async def _examine(self, suspect: tuple[str, int, str]) -> None:
+        """Delete the copy if it is not needed, and stop watching it if it is deleted or in use."""
+        state = self._cluster.state
+        # The copies of dropped tables go with them. The replicator adds an open copy again when it closes that copy.
+        if suspect[0] not in state.tables or (self._is_open(*suspect) and self._is_assigned_here(state, *suspect)):
+            self._suspects.discard(suspect)
+        elif not is_needed(state, *suspect):
+            self._suspects.discard(suspect)
+            await self._remove(*suspect)
+
+    def _is_assigned_here(self, state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
+        copies = state.tables[table_uuid].routing[shard].copies
+        return any(copy.allocation_id == allocation_id and copy.node_id == self._cluster.node_id for copy in copies)
 
     def _is_open(self, table_uuid: str, shard: int, allocation_id: str) -> bool:
         copy = self._store.copy(table_uuid, shard)
         return copy is not None and copy.allocation_id == allocation_id
 
     async def _remove(self, table_uuid: str, shard: int, allocation_id: str) -> None:
-        if self._is_open(table_uuid, shard, allocation_id):
-            self.add(table_uuid, shard, allocation_id)  # It is being closed.
-            return
-        logger.info("deleting copy %s of [%s][%d], which is not needed any more", allocation_id, table_uuid, shard)
+        copy = self._store.copy(table_uuid, shard)
+        if copy is not None and copy.allocation_id == allocation_id:
+            with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
+                await self._runs.wait_released(copy)
         try:
-            await self._workers.files(self._store.remove_copy, table_uuid, shard, allocation_id)
+            if await self._workers.files(self._store.remove_copy, table_uuid, shard, allocation_id):
+                logger.info(
+                    "deleted copy %s of [%s][%d], which is not needed any more", allocation_id, table_uuid, shard
+                )
         except OSError as error:
             logger.error("cannot delete a copy that is not needed any more: %s", error)
 

@@ -8,7 +8,7 @@ which copies there are is the cluster state's, and what they hold is the primary
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
@@ -41,10 +41,10 @@ from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState, ShardRouting
 from cratepy.storage.follower import Diverged, Following, OutOfOrder
 from cratepy.storage.frames import Frame
+from cratepy.storage.incoming import INCOMING_SUFFIX, IncomingCopy
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
-    from cratepy.storage.incoming import IncomingCopy
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
 
@@ -67,7 +67,10 @@ class ReplicaHost:
         runs: RunTable,
         durability: Durability,
         clock: Clock,
+        on_written: Callable[[str, int, str], None] = lambda _table_uuid, _shard, _name: None,
     ) -> None:
+        """``on_written`` is called for each directory that may have been created, which may be unwanted by then."""
+        self._on_written = on_written
         self._cluster = cluster
         self._store = store
         self._workers = workers
@@ -141,6 +144,8 @@ class ReplicaHost:
                 return Reply("stale", reason=str(error))
             except (CrateError, OSError) as error:
                 return _failed(replica, error)
+            finally:
+                self._on_written(replica.table_uuid, replica.shard, replica.allocation_id)
         return Reply("done", last)
 
     async def _routing(self, replica: Replica) -> ShardRouting | None:
@@ -263,7 +268,11 @@ class ReplicaHost:
         key = (replica.table_uuid, replica.shard)
         async with self._alone(replica):
             await self._forget_incoming(key)
+            if self._routing_in(self._cluster.state, replica) is None:
+                return Reply("stale", reason="the cluster state does not have this copy here")
+            # Without a wait since that check: from now on the store stops the transfer before it deletes the table.
             incoming = self._store.incoming(*key, replica.allocation_id, request.manifest)
+            self._on_written(*key, replica.allocation_id + INCOMING_SUFFIX)
             try:
                 wanted = await self._workers.files(incoming.wanted)
             except (CrateError, OSError) as error:
@@ -290,6 +299,7 @@ class ReplicaHost:
     def _note_begun(self, key: tuple[str, int], replica: Replica, incoming: IncomingCopy, wanted: list[str]) -> None:
         for known in [known for known in self.recoveries if known[0] not in self._cluster.state.tables]:
             del self.recoveries[known]
+            self._incoming.pop(known, None)
         files, size = incoming.total
         self.recoveries[key] = RecoveryProgress(
             allocation_id=replica.allocation_id,
@@ -320,6 +330,7 @@ class ReplicaHost:
                 return _failed(replica, error)
             finally:
                 self._incoming.pop(key, None)
+                self._on_written(*key, replica.allocation_id)
             if key in self.recoveries:
                 self.recoveries[key].ended_s = self._clock.monotonic()
         return Reply("done")

@@ -77,9 +77,15 @@ class Replicator:
         self._workers = workers
         self._runs = runs
         self._clock = clock
-        self._leftovers = Leftovers(cluster=cluster, store=store, workers=workers)
+        self._leftovers = Leftovers(cluster=cluster, store=store, workers=workers, runs=runs)
         self._host = ReplicaHost(
-            cluster=cluster, store=store, workers=workers, runs=runs, durability=durability, clock=clock
+            cluster=cluster,
+            store=store,
+            workers=workers,
+            runs=runs,
+            durability=durability,
+            clock=clock,
+            on_written=self._leftovers.add,
         )
         self._recoveries = Recoveries(cluster)
         self._led: dict[_Key, _Led] = {}
@@ -263,10 +269,7 @@ class Replicator:
         key = (copy.table_uuid, copy.shard)
         with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
             await self._runs.wait_released(copy)
-        if self._store.copy(*key) is copy:
-            await self._workers.open(self._store.close_shard, *key)
-        else:
-            await self._workers.open(copy.close)
+        await self._workers.open(self._store.close_copy, copy)
         self._leftovers.add(*key, copy.allocation_id)
 
     async def show_everywhere(self, copy: Shard) -> bool:
