@@ -84,6 +84,10 @@ def _create(context: Context, node: statement_tree.CreateRoleNode) -> AnalyzedSt
 
 def _alter(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStatement:
     password, jwt, settings = _options(context, node.options)
+    role = context.catalog.state.roles.get(node.name)
+    if jwt is not None and (role is None or role.jwt is None or role.jwt.iss != jwt.iss):
+        # The node fetches keys from the issuer's address, so users do not choose their own.
+        context.catalog.access.require("AL")
     for name in node.resets:
         _check_option(name)
     resets = {*node.resets, *(("password", "jwt") if node.resets_all else ())}
