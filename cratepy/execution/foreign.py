@@ -127,7 +127,7 @@ class ForeignDatabases:
         async with self._connections:
             try:
                 addresses = await trio.to_thread.run_sync(
-                    self._outside.database_server, options["host"], user, abandon_on_cancel=True
+                    self._outside.resolve_database, options["host"], user, abandon_on_cancel=True
                 )
                 connection = await self._loop.run(_connect(options, addresses))
                 yield connection

@@ -129,7 +129,7 @@ class ExecutionService:
         )
         self._queries = QueryRunner(cluster=cluster, store=store, parts=self._parts, runs=self._runs)
         self._snapshots = SnapshotService(
-            cluster=cluster, store=store, workers=self._workers, clock=clock, places=places
+            cluster=cluster, store=store, workers=self._workers, clock=clock, places=places, outside=outside
         )
         self._keeper = ShardKeeper(
             cluster=cluster,
@@ -147,7 +147,7 @@ class ExecutionService:
             clock=clock,
         )
         self._mirrors = MirrorService(
-            cluster=cluster, store=store, clock=clock, show_everywhere=self._replicator.show_everywhere
+            cluster=cluster, store=store, clock=clock, outside=outside, show_everywhere=self._replicator.show_everywhere
         )
         self._refresher = Refresher(store=store, workers=self._workers, clock=clock, on_failed=self._keeper.on_failed)
         self._scrubber = Scrubber(store=store, clock=clock)

@@ -7,7 +7,7 @@ bytes, times in milliseconds. Secrets are never shown: neither by a table nor by
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -15,6 +15,12 @@ from cratepy.model.schema import SettingValue
 
 #: Shown instead of a secret, as in CrateDB.
 MASKED: Final = "[xxxxx]"
+#: Who has named the host of an outgoing connection; ``execution.outside`` says which addresses each may reach.
+Authority = Literal["user", "administrator", "superuser"]
+#: The settings that decide where a repository's requests, and so its credentials, are sent.
+ADDRESS_SETTINGS: Final = frozenset(
+    {"endpoint", "endpoint_suffix", "account", "region", "protocol", "url", "proxy_type", "proxy_host", "proxy_port"}
+)
 
 
 class RepositorySetting(msgspec.Struct, frozen=True, kw_only=True):
@@ -106,6 +112,8 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     type: str
     settings: dict[str, SettingValue] = {}
+    #: Who has given its address. Repositories of earlier versions have none recorded, and keep what they could reach.
+    named_by: Authority = "superuser"
 
     @property
     def shown_settings(self) -> dict[str, SettingValue]:

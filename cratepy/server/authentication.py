@@ -24,6 +24,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
+from cratepy.execution.outside import Outside
 from cratepy.model.names import SUPERUSER
 from cratepy.model.passwords import Verifier, is_password, read_verifier
 from cratepy.model.roles import Role
@@ -55,6 +56,7 @@ class Authenticator:
         cluster_uuid: Callable[[], str] = str,
         http_default_user: str = SUPERUSER,
         own_hosts: Sequence[str] = (),
+        outside: Outside | None = None,
     ) -> None:
         self._roles = roles
         self._clock = clock
@@ -65,7 +67,7 @@ class Authenticator:
         #: The names of this node under which a browser is trusted.
         self._own_hosts = ("localhost", "*.localhost", *(host.lower().removesuffix(".") for host in own_hosts))
         self.refused_logins = RefusedLogins(clock)
-        self._tokens = TokenChecker(roles=roles, clock=clock, cluster_uuid=cluster_uuid)
+        self._tokens = TokenChecker(roles=roles, clock=clock, cluster_uuid=cluster_uuid, outside=outside or Outside())
         self._failures: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
         #: Keyed digests of passwords that were right, with their verifiers: a client that connects for each request pays once.
         self._proven: OrderedDict[bytes, str] = OrderedDict()

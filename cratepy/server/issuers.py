@@ -2,29 +2,29 @@
 
 import http.client
 import re
-import urllib.request
-from typing import Any, Final
+from typing import Final
 
 from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.outside import Outside
+from cratepy.execution.web import send_get
 
 _MAX_AGE: Final = re.compile(r"max-age=(\d{1,9})")
 
 
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """The administrator has named one address, and no other is asked."""
+def fetch_keys(issuer: str, outside: Outside) -> tuple[bytes, float]:
+    """Return the reply, and for how many seconds it may be kept. Blocks. Raises OSError, ValueError.
 
-    def redirect_request(self, *_: Any, **__: Any) -> None:
-        return None
-
-
-def fetch_keys(issuer: str) -> tuple[bytes, float]:
-    """The reply, and for how many seconds it may be kept. Blocks. Raises OSError, ValueError."""
-    if not issuer.startswith(("https://", "http://")):
-        raise ValueError(f"{issuer} is no address of a web server")
+    Only an administrator can name an issuer, and it may run beside the node. A redirect is not followed.
+    """
     try:
-        with urllib.request.build_opener(_NoRedirects).open(issuer, timeout=limits.ISSUER_WAIT_S) as reply:
+        with send_get(issuer, {}, outside=outside, named_by="superuser", timeout_s=limits.ISSUER_WAIT_S) as reply:
+            if reply.status != http.client.OK:
+                raise ValueError(f"the server answers {reply.status} {reply.reason}")
             body: bytes = reply.read(limits.ISSUER_BYTES_MAX + 1)
             found = _MAX_AGE.search(reply.headers.get("Cache-Control", ""))
+    except CrateError as error:
+        raise ValueError(error.message) from error
     except http.client.HTTPException as error:
         raise ValueError(f"the reply is no HTTP: {error!r}") from error
     if len(body) > limits.ISSUER_BYTES_MAX:

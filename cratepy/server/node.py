@@ -249,6 +249,11 @@ class _Node:
         spill = own / "tmp"
         shutil.rmtree(spill, ignore_errors=True)  # left behind by a crash; nothing in it outlives its job
         spill.mkdir(parents=True)
+        self._outside = Outside(
+            allowed_networks=config.files_allowed_networks,
+            allows_local_databases=config.fdw_allow_local,
+            scratch_path=spill,
+        )
         self._statements = StatementServices(
             cluster,
             path=own,
@@ -257,11 +262,7 @@ class _Node:
             memory_bytes=machine.memory_bytes(limit=config.memory_limit),
             statement_chars_max=config.statement_max_length,
             places=RepositoryPlaces(config.path_repo, config.repositories_allowed_urls),
-            outside=Outside(
-                allowed_networks=config.files_allowed_networks,
-                allows_local_databases=config.fdw_allow_local,
-                scratch_path=spill,
-            ),
+            outside=self._outside,
         )
         self._execution = self._statements.execution
         self._listeners: list[HttpServer | PostgresServer] = []
@@ -310,6 +311,7 @@ class _Node:
             cluster_uuid=lambda: self._cluster.state.coordination.cluster_uuid,
             http_default_user=self._config.auth_trust_http_default_user,
             own_hosts=_own_hosts(self._config),
+            outside=self._outside,
         )
         http = HttpServer(
             services,

@@ -20,6 +20,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
+from cratepy.execution.outside import Outside
 from cratepy.model.roles import Role
 from cratepy.records import dataclass
 
@@ -45,8 +46,14 @@ class TokenChecker:
     """See the module."""
 
     def __init__(
-        self, *, roles: Callable[[], Mapping[str, Role]], clock: Clock, cluster_uuid: Callable[[], str]
+        self,
+        *,
+        roles: Callable[[], Mapping[str, Role]],
+        clock: Clock,
+        cluster_uuid: Callable[[], str],
+        outside: Outside,
     ) -> None:
+        self._outside = outside
         self._roles = roles
         self._clock = clock
         self._cluster_uuid = cluster_uuid
@@ -122,7 +129,9 @@ class TokenChecker:
             with trio.fail_after(
                 2 * limits.ISSUER_WAIT_S
             ):  # one that sends a byte now and then is never late for the socket
-                body, max_age_s = await trio.to_thread.run_sync(fetch_keys, issuer, abandon_on_cancel=True)
+                body, max_age_s = await trio.to_thread.run_sync(
+                    fetch_keys, issuer, self._outside, abandon_on_cancel=True
+                )
             return Keys(_read(body), now, now + max(max_age_s, limits.ISSUER_PAUSE_S))
         except (OSError, ValueError, trio.TooSlowError, msgspec.DecodeError) as error:
             log.warning("the keys of the issuer of tokens %s cannot be read: %s", issuer, error or "it is too slow")

@@ -6,24 +6,24 @@ statement alone, never from the node's environment.
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import http.client
 import io
 import re
-import socket
-import ssl
-import string
+import weakref
 from collections.abc import Callable, Iterator, Mapping
 from datetime import timedelta
 from pathlib import Path
 from typing import IO, Any, Final
-from urllib.parse import quote, unquote, urljoin, urlsplit
+from urllib.parse import unquote, urljoin
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, RemoteFailed
 from cratepy.execution.outside import Outside
+from cratepy.execution.store_proxy import StoreProxy
+from cratepy.execution.web import send_get
 from cratepy.model.masking import masked
+from cratepy.storage.repository.environment import hide_cloud_variables
 
 BUCKET_SCHEMES: Final = ("s3", "az")
 _WILDCARDS: Final = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*"}
@@ -106,7 +106,7 @@ class WebFile:
     def _get(self, headers: dict[str, str]) -> http.client.HTTPResponse:
         url = self._url
         for _ in range(limits.REDIRECTS_MAX + 1):
-            response = self._request(url, headers)
+            response = send_get(url, headers, outside=self._outside, named_by="user", timeout_s=limits.REMOTE_TIMEOUT_S)
             if response.status in (200, 206, 416):  # The last is said of the first byte of an empty file.
                 return response
             response.close()
@@ -114,34 +114,6 @@ class WebFile:
                 raise RemoteFailed(f"{masked(self._url)}: the server answers {response.status} {response.reason}")
             url = urljoin(url, response.getheader("Location", ""))
         raise RemoteFailed(f"{masked(self._url)}: more than {limits.REDIRECTS_MAX} redirects")
-
-    def _request(self, url: str, headers: dict[str, str]) -> http.client.HTTPResponse:
-        parts = urlsplit(url)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise BadRequest(f"{masked(url)} is no http or https address")
-        if parts.username:
-            login = base64.b64encode(unquote(f"{parts.username}:{parts.password or ''}").encode()).decode()
-            headers = {**headers, "Authorization": f"Basic {login}"}
-        port = parts.port or (443 if parts.scheme == "https" else 80)
-        plain = _connected(self._outside.file_server(parts.hostname), port)
-        connection = http.client.HTTPConnection(parts.hostname, port)
-        is_secure = parts.scheme == "https"
-        connection.sock = (
-            ssl.create_default_context().wrap_socket(plain, server_hostname=parts.hostname) if is_secure else plain
-        )
-        # The response keeps the socket open for as long as it is.
-        with connection.sock:
-            target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe=string.punctuation)
-            fixed = {"Host": parts.netloc.rpartition("@")[2], "Connection": "close", "User-Agent": "cratepy"}
-            connection.request("GET", target, headers=fixed | headers)
-            return connection.getresponse()
-
-
-def _connected(addresses: list[str], port: int) -> socket.socket:
-    for address in addresses[:-1]:
-        with contextlib.suppress(OSError):  # The error of the last one is told.
-            return socket.create_connection((address, port), limits.REMOTE_TIMEOUT_S)
-    return socket.create_connection((addresses[-1], port), limits.REMOTE_TIMEOUT_S)
 
 
 class Bucket:
@@ -165,12 +137,16 @@ class Bucket:
             raise BadRequest(
                 f"Invalid endpoint, region or bucket of an {scheme}:// address; a / in a secret is written %2F"
             )
-        outside.file_server(address[1])
+        outside.resolve(address[1], protocol="http", named_by="user")
+        self._proxy = StoreProxy(outside, "user")
+        weakref.finalize(self, self._proxy.close)
         wait = timedelta(seconds=limits.REMOTE_TIMEOUT_S)
         options: dict[str, Any] = {
             "endpoint": endpoint,
             "client_options": {
                 "allow_http": True,
+                "proxy_url": self._proxy.url,
+                **({"pool_max_idle_per_host": "0"} if endpoint.startswith("http://") else {}),
                 "connect_timeout": wait,
                 "timeout": timedelta(seconds=limits.REPOSITORY_REQUEST_S),
             },
@@ -187,6 +163,7 @@ class Bucket:
             given = {"account_key": settings.get("key", ""), "sas_key": settings.get("sas_token", "")}
             options |= {setting: value for setting, value in given.items() if value}
             options["skip_signature"] = not any(given.values())
+        hide_cloud_variables()
         with _told(self.uri):
             self._store: Any = (
                 S3Store(name, region=region, **options)
@@ -197,7 +174,7 @@ class Bucket:
     def matches(self) -> Iterator[Mapping[str, Any]]:
         """The objects that the path names, each with its ``path`` and ``size``."""
         pattern = "".join(_WILDCARDS.get(part) or re.escape(part) for part in re.split(r"(\*\*/?|\*)", self.path))
-        with _told(self.uri + self.path):
+        with _told(self.uri + self.path, self._proxy):
             if "*" not in self.path:
                 yield self._store.head(self.path)
                 return
@@ -208,24 +185,24 @@ class Bucket:
         unchanged = {"if_match": found["e_tag"]} if found["e_tag"] else {}
 
         def fetch(start: int, end: int) -> bytes:
-            with _told(self.uri + found["path"]):
+            with _told(self.uri + found["path"], self._proxy):
                 return bytes(self._store.get(found["path"], options={"range": (start, end), **unchanged}).bytes())
 
         return io.BufferedReader(RangeReader(found["size"], fetch))
 
     def put(self, file: Path) -> None:
         """Store the file under its name below the path."""
-        with _told(self.uri + self.path):
+        with _told(self.uri + self.path, self._proxy):
             self._store.put(f"{self.path.rstrip('/')}/{file.name}".lstrip("/"), file)
 
 
 @contextlib.contextmanager
-def _told(what: str) -> Iterator[None]:
+def _told(what: str, proxy: StoreProxy | None = None) -> Iterator[None]:
     """The errors of the libraries, which have no common class, without credentials."""
     try:
         yield
     except CrateError:
         raise
     except Exception as error:
-        reason = str(error).partition("\n\nDebug source:")[0] or type(error).__name__
+        reason = (proxy and proxy.failure()) or str(error).partition("\n\nDebug source:")[0] or type(error).__name__
         raise RemoteFailed(masked(f"{what}: {reason[: limits.REPOSITORY_ERROR_CHARACTERS]}")) from None

@@ -21,6 +21,7 @@ from cratepy.execution.mirroring.local_mirrors import LocalMirrors
 from cratepy.execution.mirroring.publisher import Publisher
 from cratepy.execution.mirroring.resizing import Resizer
 from cratepy.execution.mirroring.subscriber import Subscriber
+from cratepy.execution.outside import Outside
 from cratepy.model.mirrors import MirrorSource
 
 if TYPE_CHECKING:
@@ -38,13 +39,14 @@ class MirrorService:
         cluster: ClusterService,
         store: ShardStore,
         clock: Clock,
+        outside: Outside,
         show_everywhere: Callable[[Shard], Awaitable[bool]],
     ) -> None:
         self._changes = ChangeRequests(cluster=cluster, store=store)
         self._mirrors = LocalMirrors(cluster=cluster, store=store, fetch=self._fetch, show_everywhere=show_everywhere)
         self.resizer = Resizer(cluster=cluster, clock=clock)
         self.publisher = Publisher(cluster=cluster, changes=self._changes)
-        self.subscriber = Subscriber(cluster=cluster, clock=clock)
+        self.subscriber = Subscriber(cluster=cluster, clock=clock, outside=outside)
 
     async def run(self) -> None:
         """Until cancelled."""

@@ -11,7 +11,7 @@ import asyncpg
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import PublisherUnreachable, SubscriptionRefused
+from cratepy.errors import MissingPrivilege, PublisherUnreachable, RemoteFailed, SubscriptionRefused
 from cratepy.execution.engine.loop import LoopThread
 from cratepy.execution.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.execution.mirroring.publisher import ListTables
@@ -25,7 +25,8 @@ _decode_changes: Final = msgspec.msgpack.Decoder(ShardChanges).decode
 class PublisherClient:
     """As many connections as requests were made at once. Requests raise PublisherUnreachable and SubscriptionRefused."""
 
-    def __init__(self, address: PublisherAddress, loop: LoopThread) -> None:
+    def __init__(self, address: PublisherAddress, loop: LoopThread, resolve: Callable[[str], list[str]]) -> None:
+        self._resolve = resolve
         self._address = address
         self._loop = loop
         # These belong to the loop's thread.
@@ -53,6 +54,8 @@ class PublisherClient:
 
         try:
             return await self._loop.run(ask())
+        except MissingPrivilege:
+            raise
         except Exception as error:  # Whatever answers there may answer anything.
             if isinstance(error, asyncpg.PostgresError) and not isinstance(error, asyncpg.PostgresConnectionError):
                 raise SubscriptionRefused(f"{self._address} answers: {error}") from error
@@ -82,8 +85,9 @@ class PublisherClient:
         for attempt in range(len(address.hosts)):
             host, port = address.hosts[(first + attempt) % len(address.hosts)]
             try:
+                addresses = await asyncio.to_thread(self._resolve, host)
                 return await asyncpg.connect(
-                    host=host,
+                    host=host if address.sslmode == "verify-full" else addresses,
                     port=port,
                     user=address.user,
                     password=address.password,
@@ -91,7 +95,7 @@ class PublisherClient:
                     ssl=address.sslmode,
                     timeout=limits.PUBLISHER_CONNECT_S,
                 )
-            except (OSError, asyncpg.PostgresError):
+            except (OSError, RemoteFailed, asyncpg.PostgresError):
                 if attempt + 1 == len(address.hosts):
                     raise
         raise AssertionError("the last attempt returns or raises")

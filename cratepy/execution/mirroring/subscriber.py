@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import logging
 import math
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -15,10 +16,11 @@ from cratepy.errors import CrateError, SubscriptionUnknown
 from cratepy.execution.access.primary_routing import newer_than
 from cratepy.execution.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.execution.mirroring.publisher import ListTables
+from cratepy.execution.outside import Outside
 from cratepy.execution.results import Result
 from cratepy.model.commands import CreateSubscription, SyncSubscription
 from cratepy.model.plan import SubscribePlan
-from cratepy.model.publications import PublisherAddress, Subscription, publisher_address
+from cratepy.model.publications import Subscription, publisher_address
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -31,7 +33,8 @@ logger = logging.getLogger(__name__)
 class Subscriber:
     """See the module."""
 
-    def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
+    def __init__(self, *, cluster: ClusterService, clock: Clock, outside: Outside) -> None:
+        self._outside = outside
         self._cluster = cluster
         self._clock = clock
         self._loop: LoopThread | None = None
@@ -50,7 +53,7 @@ class Subscriber:
         )
         published = None
         if plan.is_enabled:
-            client = await self._new_client(subscription.address)
+            client = await self._new_client(subscription)
             try:
                 published = await client.tables(ListTables(publications=plan.publications))
             finally:
@@ -118,13 +121,15 @@ class Subscriber:
 
     async def _client(self, subscription: Subscription) -> PublisherClient:
         known = self._clients.get(subscription.id)
-        return known or self._clients.setdefault(subscription.id, await self._new_client(subscription.address))
+        return known or self._clients.setdefault(subscription.id, await self._new_client(subscription))
 
-    async def _new_client(self, address: PublisherAddress) -> PublisherClient:
+    async def _new_client(self, subscription: Subscription) -> PublisherClient:
         # Most nodes never need asyncpg, and loading it takes longer than the event loop has.
         await trio.to_thread.run_sync(importlib.import_module, "cratepy.execution.mirroring.publisher_client")
         from cratepy.execution.engine.loop import LoopThread
         from cratepy.execution.mirroring.publisher_client import PublisherClient
 
         self._loop = self._loop or LoopThread("subscriber-loop")
-        return PublisherClient(address, self._loop)
+        return PublisherClient(
+            subscription.address, self._loop, partial(self._outside.resolve_database, user=subscription.owner)
+        )

@@ -6,6 +6,7 @@ these threads: files go on some, questions on others.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Literal, TypeVar, TypeVarTuple
 
@@ -14,7 +15,10 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.snapshots import known_repository
+from cratepy.errors import RepositoryFailed
+from cratepy.execution.outside import Outside
 from cratepy.execution.snapshots.places import RepositoryPlaces
+from cratepy.execution.store_proxy import StoreProxy
 from cratepy.execution.throttle import Throttle
 from cratepy.model.repositories import Repository
 from cratepy.storage.repository.directories import DirectoryStore
@@ -35,7 +39,8 @@ Direction = Literal["max_snapshot_bytes_per_sec", "max_restore_bytes_per_sec"]
 class Repositories:
     """See the module."""
 
-    def __init__(self, *, cluster: ClusterService, clock: Clock, places: RepositoryPlaces) -> None:
+    def __init__(self, *, cluster: ClusterService, clock: Clock, places: RepositoryPlaces, outside: Outside) -> None:
+        self._outside = outside
         self._cluster = cluster
         self._clock = clock
         self._places = places
@@ -64,14 +69,33 @@ class Repositories:
         elif repository.type == "url":
             directory = self._places.url_directory(repository.name, str(settings["url"]))
             store = (
-                RemoteStore(repository)
+                self._open_remote(repository)
                 if directory is None
                 else DirectoryStore(directory, writer=self._clock.new_id(), files=self._places.files)
             )
             return SnapshotLibrary(store, is_indexed=directory is None)
         else:
-            store = RemoteStore(repository)
+            store = self._open_remote(repository)
         return SnapshotLibrary(store, is_packed=settings.get("compress") is not False)
+
+    def _open_remote(self, repository: Repository) -> RemoteStore:
+        settings = repository.settings
+        # The operator has allowed the address of a ``url`` repository in the node's settings.
+        named_by = "superuser" if repository.type == "url" else repository.named_by
+        if settings.get("proxy_type") in ("http", "socks"):
+            # The node connects to the repository's own proxy only.
+            host = self._outside.resolve(str(settings.get("proxy_host")), protocol="http", named_by=named_by)[0]
+            scheme = "socks5" if settings["proxy_type"] == "socks" else "http"
+            host = f"[{host}]" if ":" in host else host
+            return RemoteStore(repository, proxy_url=f"{scheme}://{host}:{settings.get('proxy_port')}")
+        proxy = StoreProxy(self._outside, named_by)
+        try:
+            store = RemoteStore(repository, proxy_url=proxy.url, proxy_failure=proxy.failure)
+        except RepositoryFailed:
+            proxy.close()
+            raise
+        weakref.finalize(store, proxy.close)
+        return store
 
     async def ask(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Call what looks into a repository, on a thread."""

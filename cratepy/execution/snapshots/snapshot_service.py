@@ -15,6 +15,7 @@ import trio
 
 from cratepy.clock import Clock
 from cratepy.execution.cpu import Workers
+from cratepy.execution.outside import Outside
 from cratepy.execution.results import Result
 from cratepy.execution.snapshots.access import Repositories
 from cratepy.execution.snapshots.making import SnapshotMaker
@@ -38,9 +39,16 @@ class SnapshotService:
     """See the module."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, clock: Clock, places: RepositoryPlaces
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        workers: Workers,
+        clock: Clock,
+        places: RepositoryPlaces,
+        outside: Outside,
     ) -> None:
-        self._repositories = Repositories(cluster=cluster, clock=clock, places=places)
+        self._repositories = Repositories(cluster=cluster, clock=clock, places=places, outside=outside)
         self._verifier = Verifier(cluster=cluster, repositories=self._repositories, clock=clock)
         self._sender = ShardSender(cluster=cluster, store=store, workers=workers, repositories=self._repositories)
         self._maker = SnapshotMaker(cluster=cluster, repositories=self._repositories, clock=clock)

@@ -32,7 +32,7 @@ from cratepy.model.plan import (
     Renaming,
     RestoreSnapshotPlan,
 )
-from cratepy.model.repositories import REPOSITORY_TYPES, Repository, RepositorySetting
+from cratepy.model.repositories import ADDRESS_SETTINGS, REPOSITORY_TYPES, Authority, Repository, RepositorySetting
 from cratepy.model.schema import SettingValue
 from cratepy.model.snapshots import SECTIONS
 from cratepy.sql.analyze.context import Context
@@ -89,7 +89,8 @@ def _create_repository(context: Context, node: statement_tree.CreateRepositoryNo
     if not node.name or len(node.name.encode()) > limits.IDENTIFIER_BYTES_MAX:
         raise BadRequest(f"The name of a repository has 1 to {limits.IDENTIFIER_BYTES_MAX} bytes")
     settings = _settings(context, node.type, node.settings)
-    return PutRepositoryPlan(repository=_complete(Repository(name=node.name, type=node.type, settings=settings)))
+    repository = Repository(name=node.name, type=node.type, settings=settings, named_by=_authority(context))
+    return PutRepositoryPlan(repository=_complete(repository))
 
 
 def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode) -> PutRepositoryPlan:
@@ -98,8 +99,19 @@ def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode
     for name in node.resets:
         _setting(known.type, name)
     kept = {name: value for name, value in known.settings.items() if name not in node.resets}
-    changed = Repository(name=known.name, type=known.type, settings={**kept, **changes})
+    settings, named_by = {**kept, **changes}, known.named_by
+    if any(settings.get(name) != known.settings.get(name) for name in ADDRESS_SETTINGS):
+        named_by = _authority(context)
+        if any(_setting(known.type, name).is_secret for name in kept.keys() - changes.keys()):
+            # The new address would get credentials that this user has not given.
+            context.catalog.access.require("AL")
+    changed = Repository(name=known.name, type=known.type, settings=settings, named_by=named_by)
     return PutRepositoryPlan(repository=_complete(changed), replaced=known)
+
+
+def _authority(context: Context) -> Authority:
+    access = context.catalog.access
+    return "superuser" if access.is_superuser else "administrator" if access.may("AL") else "user"
 
 
 def _repository(context: Context, name: str) -> Repository:

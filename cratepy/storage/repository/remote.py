@@ -9,7 +9,7 @@ Every error is told without the credentials, and without the library's own error
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
@@ -17,6 +17,7 @@ from urllib.parse import quote
 from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.model.repositories import MASKED, Repository
+from cratepy.storage.repository.environment import hide_cloud_variables
 from cratepy.storage.repository.objects import ObjectMissing, StoredObject
 
 if TYPE_CHECKING:
@@ -29,9 +30,10 @@ _STORAGE_CLASS: Final = "Storage-Class"
 
 
 class RemoteStore:
-    """See the module."""
+    """Sends every request through the proxy at ``proxy_url``; ``proxy_failure`` says why that could not connect."""
 
-    def __init__(self, repository: Repository) -> None:
+    def __init__(self, repository: Repository, *, proxy_url: str, proxy_failure: Callable[[], str] = str) -> None:
+        self._proxy_failure = proxy_failure
         self._secrets = repository.secrets
         self._name = repository.name
         settings = repository.settings
@@ -39,7 +41,7 @@ class RemoteStore:
         storage_class = settings.get("storage_class")
         self._attributes: dict[Any, str] = {} if storage_class is None else {_STORAGE_CLASS: str(storage_class).upper()}
         try:
-            self._library = _library(repository)
+            self._library = _library(repository, proxy_url)
         except Exception as error:  # whatever the library says of the settings; its classes are no common ones
             raise self._failed(error) from None
 
@@ -121,19 +123,20 @@ class RemoteStore:
             raise self._failed(error) from None
 
     def _failed(self, error: Exception) -> RepositoryFailed:
-        text = str(error).partition("\n\nDebug source:")[0]
+        text = self._proxy_failure() or str(error).partition("\n\nDebug source:")[0]
         for secret in self._secrets:
             for written in {secret, secret.replace("\\n", "\n"), quote(secret, safe=""), quote(secret)}:
                 text = text.replace(written, MASKED)
         return RepositoryFailed(f"[{self._name}] {text[: limits.REPOSITORY_ERROR_CHARACTERS]}")
 
 
-def _library(repository: Repository) -> Library:
+def _library(repository: Repository, proxy_url: str) -> Library:
+    hide_cloud_variables()
     settings = repository.settings
     prefix = str(settings.get("base_path") or "").strip("/") or None
     retries = int(settings.get("max_retries") or limits.REPOSITORY_RETRIES)
     options: dict[str, Any] = {
-        "client_options": _client_options(repository),
+        "client_options": _client_options(repository, proxy_url),
         "retry_config": {
             "max_retries": retries,
             "retry_timeout": timedelta(seconds=limits.REPOSITORY_RETRY_S),
@@ -154,7 +157,7 @@ def _library(repository: Repository) -> Library:
             return HTTPStore.from_url(str(settings["url"]), **options)
 
 
-def _client_options(repository: Repository) -> dict[str, Any]:
+def _client_options(repository: Repository, proxy_url: str) -> dict[str, Any]:
     settings = repository.settings
     timeout_ms = settings.get("timeout") or settings.get("read_timeout")
     connect_ms = settings.get("connect_timeout")
@@ -163,11 +166,10 @@ def _client_options(repository: Repository) -> dict[str, Any]:
         "timeout": timedelta(seconds=float(timeout_ms) / 1000 if timeout_ms else limits.REPOSITORY_REQUEST_S),
         "connect_timeout": timedelta(seconds=float(connect_ms) / 1000 if connect_ms else limits.REPOSITORY_CONNECT_S),
         "allow_http": settings.get("protocol") == "http" or address.startswith("http://"),
+        "proxy_url": proxy_url,
     }
-    proxy = settings.get("proxy_type")
-    if proxy in ("http", "socks"):
-        scheme = "socks5" if proxy == "socks" else "http"
-        options["proxy_url"] = f"{scheme}://{settings.get('proxy_host')}:{settings.get('proxy_port')}"
+    if options["allow_http"]:
+        options["pool_max_idle_per_host"] = "0"  # The node's proxy carries one plain request on each connection.
     return options
 
 

@@ -12,7 +12,7 @@ from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.model.repositories import Repository
 from cratepy.storage.repository.objects import ObjectMissing
-from cratepy.storage.repository.remote import RemoteStore
+from tests.execution.test_outside import open_store
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
 
@@ -35,7 +35,7 @@ def _pieces(count: int) -> Iterator[bytes]:
 
 def test_objects_are_written_read_listed_and_deleted() -> None:
     with S3Server() as server:
-        store = RemoteStore(_repository(server))
+        store = open_store(_repository(server))
         for number in range(8):
             store.put(f"data/{number}", [b"a", b"b" * number], 1 + number)
         assert "some/where/data/7" in server.objects
@@ -54,7 +54,7 @@ def test_objects_are_written_read_listed_and_deleted() -> None:
 
 def test_a_big_object_goes_in_parts_and_comes_in_pieces() -> None:
     with S3Server() as server:
-        store = RemoteStore(_repository(server))
+        store = open_store(_repository(server))
         store.put("data/big", _pieces(12), 12 * limits.MIB)
         assert sum("partNumber" in request for request in server.requests) == 3
         assert b"".join(store.pieces("data/big", 12 * limits.MIB)) == b"".join(_pieces(12))
@@ -67,13 +67,13 @@ def test_what_goes_wrong_while_an_object_is_read_ends_it_and_leaves_nothing() ->
 
     with S3Server() as server:
         with pytest.raises(OSError, match="the disk is gone"):
-            RemoteStore(_repository(server)).put("data/big", broken(), 12 * limits.MIB)
+            open_store(_repository(server)).put("data/big", broken(), 12 * limits.MIB)
         assert server.objects == {}
 
 
 def test_requests_that_fail_for_a_while_are_repeated() -> None:
     with S3Server() as server:
-        store = RemoteStore(_repository(server))
+        store = open_store(_repository(server))
         server.troubles.extend(["error", "slow down"])
         store.put("data/a", [b"abc"], 3)
         server.troubles.extend(["cut", "late", "error"])
@@ -92,7 +92,7 @@ def test_errors_tell_what_is_wrong_and_no_secrets() -> None:
             ({"endpoint": f"{server.endpoint}/{SECRET_KEY}"}, "NoSuchBucket"),
         ):
             with pytest.raises(RepositoryFailed, match=reason) as failed:
-                RemoteStore(_repository(server, **settings)).put("data/a", [b"abc"], 3)
+                open_store(_repository(server, **settings)).put("data/a", [b"abc"], 3)
             told = f"{failed.value.message} {failed.value!r} {failed.value.__cause__!r}"
             assert all(secret not in told for secret in (ACCESS_KEY, SECRET_KEY, "WRONG+KEY/1"))
         assert all(secret not in repr(_repository(server)) for secret in (ACCESS_KEY, SECRET_KEY))
@@ -117,7 +117,7 @@ def test_googles_storage_is_asked_with_a_token_that_the_key_signs() -> None:
             "endpoint": server.endpoint,
             "base_path": "some/where",
         }
-        store = RemoteStore(Repository(name="r", type="gcs", settings=settings))
+        store = open_store(Repository(name="r", type="gcs", settings=settings))
         store.put("data/a", [b"abc"], 3)
         assert list(server.objects) == ["some/where/data/a"]
         assert store.get("data/a", bytes_max=3) == b"abc"
@@ -135,7 +135,7 @@ def test_azures_storage_is_asked_with_a_signature_of_the_accounts_key() -> None:
             "endpoint": server.endpoint,
             "base_path": "some/where",
         }
-        store = RemoteStore(Repository(name="r", type="azure", settings=settings))
+        store = open_store(Repository(name="r", type="azure", settings=settings))
         store.put("data/a", [b"abc"], 3)
         assert list(server.objects) == ["some/where/data/a"]
         assert store.get("data/a", bytes_max=3) == b"abc"
