@@ -28,7 +28,7 @@ from cratepy.model.expressions import Expression, Literal
 from cratepy.model.names import RelationName
 from cratepy.model.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.repositories import Repository
-from cratepy.model.schema import SettingValue
+from cratepy.model.schema import ColumnDefinition, SettingValue
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.types import DataType, Field
 
@@ -166,6 +166,8 @@ class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_on
     new_columns: tuple[Field, ...] = ()
     #: Columns whose NULLs are replaced by numbers of a sequence.
     numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
+    #: The columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
 
 
 class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_only=True):
@@ -186,6 +188,8 @@ class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_on
     returning: tuple[Item, ...] = ()
     #: WHERE _seq_no = x AND _primary_term = y: a mismatch is 0 rows, not a retry.
     expects_version: bool = False
+    #: The columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
 
 
 class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_only=True):

@@ -26,7 +26,7 @@ from cratepy.execution.access.primaries import primary_now, started_primary
 from cratepy.execution.access.primary_routing import any_opening, primary_of, settled_after
 from cratepy.execution.durability import Durability
 from cratepy.execution.writes.requests import GET, ShardGet, ShardRows
-from cratepy.model.partitions import locate, successor
+from cratepy.model.partitions import full_definition, locate, successor
 from cratepy.model.routing import possible_shards
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState, ShardCopy
@@ -153,7 +153,8 @@ class RowReader:
         ``places``: of their shards. A partition that does not exist has no rows.
 
         ``for_change``: they may not be durable yet. Who writes them waits for the disk afterwards, so many changes of one row
-        share an fsync; whoever tells of others calls :meth:`settle` before.
+        share an fsync; whoever tells of others calls :meth:`settle` before. When the rows are returned, this node's
+        cluster state has every column that they have, so the caller can tell whether ``sources`` were complete.
         """
         by_shard: dict[int, list[int]] = {}
         for position, place in enumerate(places):
@@ -275,7 +276,23 @@ class RowReader:
         )
         if reply.status != "done":
             raise StaleRouting(f"[{definition.name}][{shard}] is not at {primary.node_id}")
+        if wanted.for_change and reply.definition_version > definition.version:
+            await self._wait_for_definition(definition, reply.definition_version)
         return [None if row is None else tuple(row) for row in reply.rows]
+
+    async def _wait_for_definition(self, definition: TableDefinition, version: int) -> None:
+        """Wait until this node has applied the definition that a primary has. Raises ShardUnavailable."""
+
+        def is_applied(state: ClusterState) -> bool:
+            table = state.tables.get(definition.uuid)
+            return table is None or full_definition(state, table).version >= version
+
+        try:
+            await self._cluster.wait_for(is_applied, timeout_s=limits.ROUTING_WAIT_S)
+        except RequestTimeout:
+            raise ShardUnavailable(
+                f"[{definition.name}] was altered, and this node has not received its new definition"
+            ) from None
 
     def _on_get(self, _source: str, request: ShardGet) -> ShardRows | Awaitable[ShardRows]:
         """A few rows are answered at once if they are durable; all else is waited for by a task."""
@@ -284,7 +301,7 @@ class RowReader:
             if copy is not None and not copy.is_sealed and (copy.confirmation is None or self._cluster.has_lease):
                 rows, unsynced = _wanted(copy, request).read(copy)
                 if not unsynced:
-                    return _found(rows)
+                    return _found(copy, rows)
         return self._get(request)
 
     async def _get(self, request: ShardGet) -> ShardRows:
@@ -305,12 +322,13 @@ class RowReader:
         else:
             rows, unsynced = await trio.to_thread.run_sync(wanted.read, copy)
         await self._durability.wait(unsynced)
-        return _found(rows)
+        return _found(copy, rows)
 
 
 def _wanted(copy: Shard, request: ShardGet) -> WantedRows:
     return WantedRows(copy.definition, request.shard, request.ids, request.sources, request.for_change)
 
 
-def _found(rows: Sequence[Row | None]) -> ShardRows:
-    return ShardRows(status="done", rows=[None if row is None else list(row) for row in rows])
+def _found(copy: Shard, rows: Sequence[Row | None]) -> ShardRows:
+    values = [None if row is None else list(row) for row in rows]
+    return ShardRows(status="done", rows=values, definition_version=copy.definition.version)

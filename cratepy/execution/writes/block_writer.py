@@ -146,11 +146,13 @@ class BlockWriter:
         numbers: dict[str, list[int]] = {}
         wanted = {name: count for name, _ in program.numbered if name not in program.targets}
         for _ in range(limits.DYNAMIC_ROUNDS_MAX):
+            layout = self._layouts.of(definition)
+            if (conflict := program.find_conflict(layout)) is not None:
+                raise conflict
             for name, sequence in program.numbered:
                 if missing := wanted.pop(name, 0):
                     assert self._sequences is not None
                     numbers[name] = await self._sequences.draw(sequence, missing, context.drawn)
-            layout = self._layouts.of(definition)
             unnamed = {
                 layout.column(name).oid: frozenset(rows)
                 for name, rows in (absent or {}).items()

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
@@ -29,7 +30,7 @@ from cratepy.execution.writes.growth import definition_of
 from cratepy.execution.writes.inserts import RunQuery, one_by_one
 from cratepy.execution.writes.layout import Layouts, TableLayout
 from cratepy.execution.writes.parts import RowWrites
-from cratepy.execution.writes.program import Changes
+from cratepy.execution.writes.program import update_changes
 from cratepy.execution.writes.recheck import recheck_of
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.router import WriteRouter
@@ -85,7 +86,7 @@ class Changer:
         single = await run_at_once(lambda: self.update_nowait(plan, context))
         if single is not None:
             return Result(rowcount=single)
-        changes = Changes(plan.assignments, plan.generated, plan.checks)
+        changes = update_changes(plan)
         pieces: list[WrittenRows] = []
         changed = read = 0
         before = self._cluster.state
@@ -206,8 +207,7 @@ class Changer:
                     outcome.pieces.append(piece_of_newer(newer.kept(done), candidates.ids))
                 if not conflicts or candidates.is_pinned:
                     return outcome
-                layout = self._layouts.of(candidates.definition)
-                newer = await self._updater.read_rows(candidates, conflicts, layout, outcome)
+                newer = await self._updater.read_rows(candidates, conflicts, outcome)
                 newer = await computed(context, self._updater.still_wanted, candidates, newer, context)
                 pending = newer.positions
                 if not pending:
@@ -249,6 +249,10 @@ class Changer:
 
     async def _candidates(self, plan: UpdatePlan | DeletePlan, found: FoundRows) -> Candidates:
         definition = definition_of(self._cluster, plan.table_uuid, plan.table)
+        results: dict[int, pa.Array] = {}
+        if isinstance(plan, UpdatePlan):
+            # The oid of a column that was added since the statement was compiled may be the id of a subquery's result.
+            results = found.computed(plan.find.columns, plan.table_columns or definition.columns)
         return Candidates(
             definition=definition,
             ids=found.ids,
@@ -256,7 +260,7 @@ class Changer:
             seen=found.seen,
             recheck=recheck_of(plan.find),
             is_pinned=plan.expects_version,
-            computed=found.computed(plan.find.columns, definition) if isinstance(plan, UpdatePlan) else {},
+            computed=results,
         )
 
     async def _shards(self, definition: TableDefinition, found: FoundRows) -> list[int]:
@@ -327,7 +331,7 @@ class Changer:
         assigned, errors = bulk_values(values, parameter_rows, self._engine, context)
         if errors and not stops_at_error:
             raise errors[min(errors)]
-        changes = Changes(plan.assignments, plan.generated, plan.checks)
+        changes = update_changes(plan)
         outcome = await self._updater.update(
             candidates, changes, context, assigned=assigned, refused=errors, stops_at_error=stops_at_error
         )

@@ -13,7 +13,7 @@ from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.updater import ReadRows
 from cratepy.execution.writes.values import at_rest
 from cratepy.model.relations import OutputColumn
-from cratepy.model.schema import TableDefinition
+from cratepy.model.schema import ColumnDefinition
 from cratepy.records import dataclass
 
 
@@ -30,9 +30,9 @@ class FoundRows:
         columns = {key: array.slice(start, rows) for key, array in self.columns.items()}
         return FoundRows(self.ids[start : start + rows], self.seen[start : start + rows], columns)
 
-    def computed(self, columns: Sequence[OutputColumn], definition: TableDefinition) -> dict[int, pa.Array]:
+    def computed(self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]) -> dict[int, pa.Array]:
         """The ``columns`` that are none of the table, at rest: results of subqueries."""
-        stored = {column.oid for column in definition.columns}
+        stored = {column.oid for column in table}
         types = {column.id: column.type for column in columns}
         return {key: at_rest(array, types[key]) for key, array in self.columns.items() if key not in stored}
 

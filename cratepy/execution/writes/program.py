@@ -17,9 +17,10 @@ from typing import Any, Final, Generic, TypeVar
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.engine.constants import constant_values
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.column_changes import find_column_conflict
 from cratepy.execution.writes.identity import TakeIds, id_by_row, is_placed_by_row, place_by_row, set_ids
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.row_block import RowBlock
@@ -40,8 +41,9 @@ from cratepy.execution.writes.values import ByRow, by_row, convert_raw, exact_ty
 from cratepy.functions.evaluate import value_of
 from cratepy.model.expressions import Expression, Literal, Parameter
 from cratepy.model.names import RelationName
-from cratepy.model.plan import InsertPlan, StatementContext
+from cratepy.model.plan import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.relations import Item
+from cratepy.model.schema import ColumnDefinition
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.types import DataType, Field
@@ -69,6 +71,19 @@ class Changes:
     checks: tuple[Item, ...]
     #: Rows for which it is not true stay as they are.
     condition: Item | None = None
+    #: The columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
+
+    def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
+        """Return an error if a column that the changes use has been dropped or renamed."""
+        condition = () if self.condition is None else (self.condition,)
+        computed = (*self.assignments, *self.generated, *condition)
+        return find_column_conflict(self.table_columns, layout, computed=computed)
+
+
+def update_changes(plan: UpdatePlan) -> Changes:
+    """Return what an UPDATE does to a row."""
+    return Changes(plan.assignments, plan.generated, plan.checks, table_columns=plan.table_columns)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,6 +102,15 @@ class WriteProgram:
     #: Targets that may be new columns, and the types of their values; see InsertPlan.
     new_columns: tuple[Field, ...] = ()
     numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
+    #: The columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
+
+    def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
+        """Return an error if a column that the insert writes has been dropped or renamed."""
+        targets = (*self.targets, *(name for name, _ in self.numbered))
+        return find_column_conflict(
+            self.table_columns, layout, computed=self.generated, targets=targets, defaults=self.defaults
+        )
 
     def complete(self, block: RowBlock, engine: Engine, context: StatementContext, take_ids: TakeIds) -> None:
         """Everything between the target columns and rows that can be written. Bad rows are added to ``block.errors``."""
@@ -115,10 +139,11 @@ def insert_program(
         checks=plan.checks,
         conflict=None
         if conflict is None
-        else Changes(conflict.assignments, plan.generated, plan.checks, conflict.condition),
+        else Changes(conflict.assignments, plan.generated, plan.checks, conflict.condition, plan.table_columns),
         overwrites=overwrites,
         new_columns=plan.new_columns,
         numbered=plan.numbered,
+        table_columns=plan.table_columns,
     )
 
 
@@ -217,6 +242,9 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
         return None
     if not is_placed_by_row(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
         return None
+    program = insert_program(plan)
+    if program.find_conflict(layout) is not None:
+        return None
     values = dict(zip(plan.targets, plan.rows[0], strict=True))
     for item in plan.defaults:
         # Defaults of parts are for objects, which go in columns.
@@ -244,9 +272,9 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
     if steps is None:
         return None
     change = None
-    if plan.conflict is not None and plan.conflict.assignments:
-        change = row_change(Changes(plan.conflict.assignments, plan.generated, plan.checks), layout)
-        if change is None or plan.conflict.condition is not None:
+    if program.conflict is not None and program.conflict.assignments:
+        change = row_change(program.conflict, layout)
+        if change is None or program.conflict.condition is not None:
             return None
     return RowInsert(
         layout=layout,
@@ -264,7 +292,7 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
 
 def row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
     """The changes for one row of this version of the table; None if they need columns."""
-    if not is_placed_by_row(layout) or layout.has_costly_analyzers:
+    if not is_placed_by_row(layout) or layout.has_costly_analyzers or changes.find_conflict(layout) is not None:
         return None
     fits = {column.name: by_row(column.type) for column in layout.columns}
     # Columns of the proposed row have the negative ids.

@@ -82,6 +82,8 @@ class ShardGet(msgspec.Struct, frozen=True, kw_only=True):
 class ShardRows(msgspec.Struct, frozen=True, kw_only=True):
     status: str
     rows: list[list[Any] | None] = []
+    #: The version of the primary's table definition after the read. No row has a column that is newer than that.
+    definition_version: int = 0
 
 
 class ShardsOf(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,7 +11,7 @@ from typing import TypeVar, TypeVarTuple
 import pyarrow as pa
 import trio
 
-from cratepy.errors import CrateError, FunctionUnknown, ScriptStopped
+from cratepy.errors import CrateError, FunctionUnknown, ScriptStopped, VersionConflict
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.substitution import mapped
 from cratepy.functions.evaluate import subexpressions
@@ -127,4 +127,8 @@ def _in_flight(array: pa.Array | None, column: Column, count: int) -> pa.Array:
     wanted = arrow_type(column.type)
     if array is None:
         return pa.nulls(count, wanted)
-    return array if array.type == wanted else array.cast(wanted)
+    try:
+        return array if array.type == wanted else array.cast(wanted)
+    except pa.ArrowInvalid as error:
+        # Another writer has stored a fraction in a dynamic column that was a bigint when the statement was compiled.
+        raise VersionConflict(f'Column "{column.name}" changed its type while the statement was running') from error

@@ -15,7 +15,7 @@ from cratepy.execution.access.key_reads import KeyReads
 from cratepy.execution.writes.begun import BegunWrite, LoggedRow, run_again
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.primary import PrimaryWriter
-from cratepy.execution.writes.program import Changes, RowChange, RowInsert, RowPrograms, row_change
+from cratepy.execution.writes.program import RowChange, RowInsert, RowPrograms, row_change, update_changes
 from cratepy.execution.writes.router import WriteRouter
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.partitions import locate, place_of_id
@@ -117,4 +117,4 @@ def is_by_one_key(plan: UpdatePlan | DeletePlan) -> bool:
 
 
 def _row_update(plan: UpdatePlan, layout: TableLayout) -> RowChange | None:
-    return row_change(Changes(plan.assignments, plan.generated, plan.checks), layout) if is_by_one_key(plan) else None
+    return row_change(update_changes(plan), layout) if is_by_one_key(plan) else None

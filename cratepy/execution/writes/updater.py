@@ -6,6 +6,9 @@ UPDATE and ON CONFLICT DO UPDATE are the same loop. No acknowledged change of so
        ▲                                                        │ conflict
        └────────────────────────────────────────────────────────┘
 
+A row is written back whole, so it has to be read whole: each read uses the newest definition of the table, and is
+repeated if the table has gained a column meanwhile.
+
 An id that stands in the statement twice is changed twice, in order. For a few rows whose primaries are on this node there is
 no await between the read and the write, so there is nothing to conflict with. Source: CrateDB's ``TransportShardUpsertAction``
 (retry on version conflict); PostgreSQL's EvalPlanQual for looking at the predicate again.
@@ -23,17 +26,18 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, OutcomeUnknown, VersionConflict
+from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.access.row_reader import Row, RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.assignments import changed_rows
-from cratepy.execution.writes.growth import grow
+from cratepy.execution.writes.column_changes import column_conflict
+from cratepy.execution.writes.growth import definition_of, grow
 from cratepy.execution.writes.layout import Layouts, TableLayout
 from cratepy.execution.writes.parts import RowWrites
 from cratepy.execution.writes.program import Changes
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.router import WriteRouter
-from cratepy.execution.writes.row_expressions import computed, evaluate
+from cratepy.execution.writes.row_expressions import columns_of, computed, evaluate
 from cratepy.execution.writes.values import column_of_values
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
@@ -86,6 +90,8 @@ class UpdateOutcome:
 class ReadRows:
     """Rows read in one round: their positions, versions and columns at rest."""
 
+    #: The definition that the rows were read with. It has all of their columns.
+    layout: TableLayout
     positions: list[int]
     versions: list[tuple[int, int]]
     #: ``_version``, which counts the changes of a row.
@@ -97,6 +103,7 @@ class ReadRows:
             return self
         places = pa.array(keep, type=pa.int64())
         return ReadRows(
+            layout=self.layout,
             positions=[self.positions[i] for i in keep],
             versions=[self.versions[i] for i in keep],
             counts=[self.counts[i] for i in keep],
@@ -134,7 +141,6 @@ class Updater:
         """
         outcome = UpdateOutcome(errors=dict(refused or {}))
         async with self.settled(candidates, outcome):
-            definition = candidates.definition
             pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
             others = {-oid: array for oid, array in (proposed or {}).items()} | dict(candidates.computed)
             stuck_rounds = 0
@@ -143,8 +149,11 @@ class Updater:
                     first_error = min(outcome.errors)
                     pending = [position for position in pending if position < first_error]
                 now, pending = _first_of_each(pending, candidates.ids, keeps_order=stops_at_error)
-                layout = self._layouts.of(definition)
-                found = await self.read_rows(candidates, now, layout, outcome)
+                found = await self.read_rows(candidates, now, outcome)
+                layout = found.layout
+                if (conflict := changes.find_conflict(layout)) is not None:
+                    outcome.errors.update(dict.fromkeys((*found.positions, *pending), conflict))
+                    break
                 found = await computed(context, self.still_wanted, candidates, found, context)
                 if changes.condition is not None and found.positions:
                     found = await computed(
@@ -165,9 +174,7 @@ class Updater:
                     None if assigned is None else [array.take(pa.array(found.positions)) for array in assigned],
                 )
                 if grown:
-                    newest = await grow(self._cluster, definition, grown)
-                    # After a resize the candidates' shards are still those of the former uuid.
-                    definition = msgspec.structs.replace(newest, uuid=definition.uuid)
+                    await grow(self._cluster, layout.definition, grown)
                     pending = now + pending
                     stuck_rounds = _counted(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
                     continue
@@ -183,7 +190,7 @@ class Updater:
                 batch = block.batch()
                 if good is not None:
                     batch, found = batch.take(pa.array(good)), found.kept(keep)
-                conflicts = await self._write(candidates, definition, found, batch, outcome, wants_rows=wants_rows)
+                conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
                 stuck_rounds = (
                     0 if len(conflicts) < len(keep) else _counted(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
                 )
@@ -218,15 +225,12 @@ class Updater:
                 raise OutcomeUnknown(f"Some rows were or may have been changed: {error.message}") from error
             raise
 
-    async def read_rows(
-        self, candidates: Candidates, positions: list[int], layout: TableLayout, outcome: UpdateOutcome
-    ) -> ReadRows:
+    async def read_rows(self, candidates: Candidates, positions: list[int], outcome: UpdateOutcome) -> ReadRows:
         """The newest versions, to be changed (see :meth:`settled`); rows that are gone are noted in the outcome."""
-        sources = ["_seq_no", "_primary_term", "_version", *(field.name for field in layout.schema)]
         ids, shards = candidates.ids, candidates.shards
         outcome.read.update(positions)
-        rows = await self._reader.read(
-            layout.definition, [ids[i] for i in positions], [shards[i] for i in positions], sources, for_change=True
+        layout, rows = await self._read_whole_rows(
+            candidates.definition, [ids[i] for i in positions], [shards[i] for i in positions]
         )
         present: list[int] = []
         values: list[Row] = []
@@ -237,9 +241,10 @@ class Updater:
                 present.append(position)
                 values.append(row)
         if not present:
-            return ReadRows(positions=[], versions=[], counts=[], columns={})
+            return ReadRows(layout=layout, positions=[], versions=[], counts=[], columns={})
         columns = list(zip(*values, strict=True))
         return ReadRows(
+            layout=layout,
             positions=present,
             versions=list(zip(columns[0], columns[1], strict=True)),
             counts=list(columns[2]),
@@ -248,6 +253,40 @@ class Updater:
                 for i, column in enumerate(layout.columns)
             },
         )
+
+    async def _read_whole_rows(
+        self, definition: TableDefinition, ids: list[str], shards: list[int]
+    ) -> tuple[TableLayout, list[Row | None]]:
+        """Read rows with all columns that they have. Each row is its three version numbers and the layout's columns."""
+        layout = self._newest_layout(definition)
+        earlier_versions: list[Row | None] | None = None
+        for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+            sources = ["_seq_no", "_primary_term", "_version", *layout.schema.names]
+            try:
+                rows = await self._reader.read(layout.definition, ids, shards, sources, for_change=True)
+            except (StaleRouting, ShardUnavailable):
+                # A shard refuses to read a column that has just been dropped.
+                newest = self._newest_layout(definition)
+                if newest.columns == layout.columns:
+                    raise
+            else:
+                newest = self._newest_layout(definition)
+                if newest is layout or newest.columns == layout.columns:
+                    return layout, rows
+                # Rows that have not changed since the previous read cannot have a column that was added after it.
+                versions = [None if row is None else row[:2] for row in rows]
+                if versions == earlier_versions:
+                    return layout, rows
+                earlier_versions = versions
+            layout = newest
+        raise VersionConflict(f"Other writers changed the columns of {definition.name} again and again")
+
+    def _newest_layout(self, definition: TableDefinition) -> TableLayout:
+        newest = definition_of(self._cluster, definition.uuid, definition.name)
+        if newest.uuid != definition.uuid:
+            # After a resize the candidates' shards are still those of the former uuid.
+            newest = msgspec.structs.replace(newest, uuid=definition.uuid)
+        return self._layouts.of(newest)
 
     def still_wanted(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> ReadRows:
         """Without the rows that changed since the search so that the statement does not mean them any more."""
@@ -268,8 +307,7 @@ class Updater:
         if recheck is None:
             return found
         places = pa.array(changed, type=pa.int64())
-        columns = {key: found.columns[oid].take(places) for key, oid in recheck.oids.items()}
-        columns.update(_leaf_columns(recheck, candidates.definition, found, places))
+        columns = _recheck_columns(recheck, found, places)
         errors: dict[int, CrateError] = {}
         (holds,) = evaluate(self._engine, (recheck.condition,), columns, len(changed), context, errors)
         if errors:
@@ -294,7 +332,6 @@ class Updater:
     async def _write(
         self,
         candidates: Candidates,
-        definition: TableDefinition,
         found: ReadRows,
         batch: pa.RecordBatch,
         outcome: UpdateOutcome,
@@ -302,7 +339,7 @@ class Updater:
         wants_rows: bool,
     ) -> list[int]:
         """Write the new rows; the positions that met another writer come back."""
-        positions = found.positions
+        positions, definition = found.positions, found.layout.definition
         outcome.written_bytes += batch.nbytes
         ids = [candidates.ids[i] for i in positions]
         shards = np.asarray([candidates.shards[i] for i in positions], dtype=np.int64)
@@ -319,7 +356,7 @@ class Updater:
             outcome.pieces.append(
                 WrittenRows(
                     positions=[positions[i] for i in done],
-                    columns={c.oid: kept.column(i) for i, c in enumerate(self._layouts.of(definition).columns)},
+                    columns={c.oid: kept.column(i) for i, c in enumerate(found.layout.columns)},
                     ids=[ids[i] for i in done],
                     versions=[report.versions[i] for i in done],
                 )
@@ -327,17 +364,18 @@ class Updater:
         return [positions[i] for i in sorted(report.refused)]
 
 
-def _leaf_columns(
-    recheck: Recheck, definition: TableDefinition, found: ReadRows, places: pa.Array
-) -> dict[int, pa.Array]:
-    """The parts of objects that the WHERE names, from the objects as they were read."""
-    if not recheck.leaves:
-        return {}
-    known = {leaf.source: (column.oid, leaf) for column in definition.columns for leaf in subcolumns_of(column)}
-    columns = {}
-    for key, source in recheck.leaves.items():
-        oid, leaf = known[source]
-        columns[key] = shred(found.columns[oid].take(places), [leaf])[0]
+def _recheck_columns(recheck: Recheck, found: ReadRows, places: pa.Array) -> dict[int, pa.Array]:
+    """Return the columns and sub-columns that the WHERE names. Raises VersionConflict if one has been dropped."""
+    columns = {key: found.columns[oid].take(places) for key, oid in recheck.oids.items() if oid in found.columns}
+    if recheck.leaves:
+        known = {leaf.source: (column.oid, leaf) for column in found.layout.columns for leaf in subcolumns_of(column)}
+        for key, source in recheck.leaves.items():
+            if source in known:
+                oid, leaf = known[source]
+                columns[key] = shred(found.columns[oid].take(places), [leaf])[0]
+    for key, column in columns_of((recheck.condition,)).items():
+        if key not in columns:
+            raise column_conflict(column.name, "was dropped")
     return columns
 
 

@@ -69,6 +69,7 @@ def copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCo
             generated=schema_text.generated(context, table),
             checks=schema_text.checks(context, table),
             numbered=tuple(numbered_defaults(context, table, ()).items()),
+            table_columns=table.columns,
         ),
         returns_summary=node.returns_summary,
         partition=_partition(context, table, node),

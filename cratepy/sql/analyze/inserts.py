@@ -85,6 +85,7 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
     plan = InsertPlan(
         table_uuid=table.uuid,
         table=table.name,
+        table_columns=table.columns,
         targets=targets,
         rows=rows,
         columns_data=columns_data,

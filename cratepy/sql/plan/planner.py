@@ -222,6 +222,7 @@ def _update(statement: AnalyzedUpdate, around: Surroundings) -> UpdatePlan:
         assignments=statement.assignments,
         generated=statement.generated,
         checks=statement.checks,
+        table_columns=around.state.tables[statement.table_uuid].definition.columns,
         returning=statement.returning,
         expects_version=statement.expects_version,
     )
