@@ -454,6 +454,8 @@ HANDOVER_POLL_S: Final = 0.002
 #: How often a node looks how full its disk is, and which copies on it are not needed any more.
 DISK_WATCH_S: Final = 2.0
 LEFTOVERS_WATCH_S: Final = 1.0
+#: The shortest pause between two checks whether a shard has lost its primary, so that this node searches its disk.
+FOUND_COPIES_WATCH_S: Final = 0.5
 #: Copies that are filled with files at the same time, per node that sends them.
 RECOVERIES_MAX: Final = 2
 #: Files of a copy sent side by side, and bytes of one sent at once.
@@ -623,6 +625,11 @@ LEASE_S: Final = 2.0
 LEASE_WAIT_S: Final = 5.0
 #: A command is refused when no master has been known for that long.
 NO_MASTER_PATIENCE_S: Final = 1.0
+#: A node without a master closes its connection to a peer that has not answered a ping for this long. Pings begin when
+#: the lease ends, so the node knows less than five seconds after its last contact with the master that it is cut off.
+SILENT_PEER_S: Final = 2.5
+#: How often a node checks whether it is cut off.
+ISOLATION_WATCH_S: Final = 0.25
 #: A change whose answer was lost is asked for again so long while there is no master; then its outcome is unknown.
 LOST_ANSWER_PATIENCE_S: Final = 3.0
 #: How long a node that stops tries to tell the master.

@@ -25,13 +25,14 @@ from cratepy.cluster.copies import (
     settled_copies,
     unassigned_copy,
     with_failed,
+    with_found_copy,
     with_started,
     without_stale,
 )
 from cratepy.cluster.deciders import Deciders
 from cratepy.cluster.full_disks import forget_former_members, release_moved
 from cratepy.errors import VersionConflict
-from cratepy.model.commands import CopyStale, StartedCopy
+from cratepy.model.commands import CopiesFound, CopyStale, StartedCopy
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
 from cratepy.model.table_health import wanted_replicas
@@ -229,6 +230,7 @@ def placement(
         data_nodes=[node_id for node_id in sorted(counts) if node_id in state.nodes],
         deciders=deciders.of_table(table.definition, in_table),
         retries_max=int(settings.get("allocation.max_retries", limits.ALLOCATION_RETRIES_MAX) or 0),
+        has_replica_range="-" in table.definition.replicas,
     )
 
 
@@ -316,6 +318,20 @@ def allocate_delayed(state: ClusterState, node_ids: Collection[str], table_uuids
         routing = () if table is None else tuple(not_waiting(shard, node_ids) for shard in table.routing)
         if table is not None and _differs(routing, table.routing):
             changed[uuid] = replace(table, routing=routing)
+    return reroute(replace(state, tables={**state.tables, **changed}), of=changed) if changed else state
+
+
+def add_found_copies(state: ClusterState, command: CopiesFound) -> ClusterState:
+    """Record where copies of shards without a primary are on disk, and promote those that are in sync."""
+    changed: dict[str, TableState] = {}
+    for found in command.copies:
+        table = changed.get(found.table_uuid) or state.tables.get(found.table_uuid)
+        if table is None or not 0 <= found.shard < len(table.routing):
+            continue
+        routing = list(table.routing)
+        routing[found.shard] = with_found_copy(routing[found.shard], found.allocation_id, node_id=command.node_id)
+        if _differs(routing, table.routing):
+            changed[found.table_uuid] = replace(table, routing=tuple(routing))
     return reroute(replace(state, tables={**state.tables, **changed}), of=changed) if changed else state
 
 

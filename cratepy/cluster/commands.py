@@ -40,6 +40,7 @@ from cratepy.model.commands import (
     ChangePrivileges,
     ChangeTable,
     Command,
+    CopiesFound,
     CopyStale,
     CreateAnalyzer,
     CreatePartitions,
@@ -146,6 +147,8 @@ def _changed_by(state: ClusterState, command: Command, avoided: Collection[str])
             return allocation.mark_stale(state, command)
         case AllocateDelayed(node_ids, tables):
             return allocation.allocate_delayed(state, node_ids, tables or state.tables)
+        case CopiesFound():
+            return allocation.add_found_copies(state, command)
         case MoveCopies(moves):
             return rerouting.move_copies(state, moves)
         case RerouteShard():

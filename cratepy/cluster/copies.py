@@ -35,6 +35,8 @@ replace = msgspec.structs.replace
 NODE_LEFT: Final = "node left"
 #: Why a copy goes that was the primary: another one has taken its place.
 MOVED: Final = "moved"
+#: Why a copy has no node: the cluster state had forgotten it, and its node reported it when the primary was lost.
+FOUND: Final = "found on disk"
 #: A replica that failed so often on a node is made anew, elsewhere if there is another one.
 _SAME_NODE_ATTEMPTS: Final = 2
 
@@ -52,6 +54,8 @@ class Placement:
     deciders: TableDeciders
     #: Attempts to use a copy where its data is.
     retries_max: int = limits.ALLOCATION_RETRIES_MAX
+    #: Whether the number of replicas follows the number of data nodes, as with ``0-1``.
+    has_replica_range: bool = False
 
     def has(self, node_id: str | None) -> bool:
         """Whether the node is here and keeps data."""
@@ -89,11 +93,11 @@ def unassigned_copy(reason: str, *, is_primary: bool = False) -> ShardCopy:
 
 def settled_copies(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
     """The shard with a primary if it can have one, as many replicas as are wanted, and nodes for those that can begin."""
-    routing = _with_sensible_moves(_with_primary(_with_as_many(routing, replicas), place))
+    routing = _with_sensible_moves(_with_primary(_with_as_many(routing, replicas, place), place))
     return _with_replica_nodes(routing, place) if routing.copies[0].state == "started" else routing
 
 
-def _with_as_many(routing: ShardRouting, replicas: int) -> ShardRouting:
+def _with_as_many(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
     primary, *others = (copy for copy in routing.copies if not copy.is_extra)
     extra = [copy for copy in routing.copies if copy.is_extra]
     if len(others) == replicas:
@@ -104,10 +108,14 @@ def _with_as_many(routing: ShardRouting, replicas: int) -> ShardRouting:
     # Started ones stay, and of the others those that hold data.
     worth = {"started": 0, "initializing": 1, "unassigned": 2}
     kept = sorted(others, key=lambda copy: (worth[copy.state], copy.allocation_id not in routing.in_sync))[:replicas]
-    if primary.node_id is None and any(copy.allocation_id in routing.in_sync for copy in others):
+    if primary.node_id is None and any(copy.allocation_id for copy in others):
         return routing  # One of them may have to become the primary first.
     copies = (primary, *(copy for copy in others if any(copy is one for one in kept)), *extra)
-    return replace(routing, copies=copies, in_sync=_known(routing.in_sync, copies))
+    if not place.has_replica_range:
+        return replace(routing, copies=copies, in_sync=_known(routing.in_sync, copies))
+    # A copy that goes because its node left stays in sync until the primary writes without it: it may be the last one.
+    removed = {copy.allocation_id for copy in others if copy.node_id is not None and copy not in kept}
+    return replace(routing, copies=copies, in_sync=tuple(name for name in routing.in_sync if name not in removed))
 
 
 def _with_sensible_moves(routing: ShardRouting) -> ShardRouting:
@@ -152,6 +160,34 @@ def _with_empty_primary(routing: ShardRouting, place: Placement) -> ShardRouting
         copy,
         replace(copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None),
     )
+
+
+def lacks_primary(routing: ShardRouting) -> bool:
+    """Return True if the shard has had data, and no node has or is opening its primary."""
+    return routing.copies[0].node_id is None and bool(routing.in_sync)
+
+
+def with_found_copy(routing: ShardRouting, allocation_id: str, *, node_id: str) -> ShardRouting:
+    """Return the routing of a shard without a primary, knowing that the node has this copy on its disk.
+
+    The in-sync set does not change. The copy replaces an outdated one on the same node: the node reports its best.
+    """
+    if not lacks_primary(routing):
+        return routing
+    known = next((copy for copy in routing.copies if copy.allocation_id == allocation_id), None)
+    if known is not None and (known.node_id or known.last_node_id):
+        return routing
+    found = replace(known or unassigned_copy(FOUND), allocation_id=allocation_id, last_node_id=node_id)
+    primary, *others = (found if copy is known else copy for copy in routing.copies)
+    kept = [
+        copy
+        for copy in others
+        if copy is found or copy.allocation_id in routing.in_sync or node_id not in (copy.node_id, copy.last_node_id)
+    ]
+    if known is None:
+        vacant = next((index for index, copy in enumerate(kept) if not copy.allocation_id), len(kept))
+        kept[vacant : vacant + 1] = [found]
+    return replace(routing, copies=(primary, *kept))
 
 
 def with_forced_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: str, place: Placement) -> ShardRouting:

@@ -151,9 +151,10 @@ def _allocated(
         raise SQLParseError(f"[{kind}] primary {shard} is already assigned")
     copy = None
     if kind == "allocate_stale_primary":
-        copy = next(
+        copy = min(
             (copy for copy in routing.copies if copy.allocation_id and node.id in (copy.node_id, copy.last_node_id)),
-            None,
+            key=lambda copy: copy.failed_attempts,
+            default=None,
         )
         if copy is None:
             raise SQLParseError(

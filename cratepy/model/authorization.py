@@ -177,6 +177,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.ShardFailed()
             | commands.CopyStale()
             | commands.AllocateDelayed()
+            | commands.CopiesFound()
             | commands.MoveCopies()
             | commands.DiskFilled()
         ):

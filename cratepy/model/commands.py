@@ -240,6 +240,21 @@ class RerouteShard(msgspec.Struct, frozen=True, tag_field="$", tag="reroute", kw
     allows_primary: bool = False
 
 
+class FoundCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """A shard copy on the disk of a node."""
+
+    table_uuid: str
+    shard: int
+    allocation_id: str
+
+
+class CopiesFound(msgspec.Struct, frozen=True, tag_field="$", tag="copies_found"):
+    """A node has these copies of shards without a primary, and the cluster state does not say so."""
+
+    node_id: str
+    copies: tuple[FoundCopy, ...]
+
+
 class AllocateDelayed(msgspec.Struct, frozen=True, tag_field="$", tag="allocate_delayed"):
     """Nodes that left are not waited for any more: their replicas are made elsewhere. ``tables``: of these; empty: of all."""
 
@@ -487,6 +502,7 @@ Command = (
     | ShardFailed
     | CopyStale
     | AllocateDelayed
+    | CopiesFound
     | MoveCopies
     | DiskFilled
     | RerouteShard

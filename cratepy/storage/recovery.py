@@ -106,6 +106,13 @@ def read_current(files: FileSystem, directory: Path) -> Manifest:
     return manifests.read_manifest(files, directory) if born is None else born
 
 
+def read_last_seq_no(files: FileSystem, directory: Path) -> int:
+    """Return the sequence number of the last operation of a closed copy, changing no file. Raises ShardFailed."""
+    manifest = read_current(files, directory)
+    operations = Replay(files, directory, manifest, is_new=False).operations()
+    return max((header.first_seq_no + len(ids) - 1 for header, ids, _, _ in operations), default=manifest.max_seq_no)
+
+
 def _read_birth(files: FileSystem, directory: Path) -> Manifest | None:
     path = directory / translogs.translog_name(_FIRST_TRANSLOG)
     if not files.exists(path):

@@ -27,6 +27,7 @@ from cratepy.storage.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.follower import Following
 from cratepy.storage.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.manifest import Manifest
+from cratepy.storage.recovery import read_last_seq_no
 from cratepy.storage.shard import Shard
 
 _DIRECTORY: Final = "indices"
@@ -237,6 +238,14 @@ class ShardStore:
             for shard in filter(str.isdecimal, self._files.names(self._path / uuid)):
                 found += [(uuid, int(shard), name) for name in self._files.names(self._path / uuid / shard)]
         return found
+
+    def read_last_seq_no(self, table_uuid: str, shard: int, allocation_id: str) -> int:
+        """Return how far a copy on this disk has come, open or not. Raises ShardFailed and OSError."""
+        with self._get_opening_lock(table_uuid, shard):
+            copy = self.copy(table_uuid, shard)
+            if copy is not None and copy.allocation_id == allocation_id:
+                return copy.replication.logged_seq_no
+            return read_last_seq_no(self._files, self._path / table_uuid / str(shard) / allocation_id)
 
     def remove_shard(self, table_uuid: str, shard: int) -> None:
         """Close a shard and delete all copies of it on this node."""

@@ -43,6 +43,7 @@ from cratepy.model.commands import (
     ChangePrivileges,
     ChangeTable,
     Command,
+    CopiesFound,
     CopyStale,
     CreateAnalyzer,
     CreatePartitions,
@@ -257,6 +258,7 @@ def affected(command: Command, before: ClusterState, after: ClusterState) -> int
             | ShardFailed()
             | CopyStale()
             | AllocateDelayed()
+            | CopiesFound()
             | MoveCopies()
             | DiskFilled()
             | PutRepository()

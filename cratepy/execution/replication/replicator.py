@@ -29,6 +29,7 @@ from cratepy.execution.local_view import RecoveryProgress
 from cratepy.execution.replication.balancer import Balancer
 from cratepy.execution.replication.delayed import DelayedCopies
 from cratepy.execution.replication.disks import DiskReporter
+from cratepy.execution.replication.found_copies import FoundCopyReporter
 from cratepy.execution.replication.group import CopyGroup
 from cratepy.execution.replication.leftovers import Leftovers
 from cratepy.execution.replication.link import ReplicaLink
@@ -122,6 +123,7 @@ class Replicator:
             nursery.start_soon(Balancer(cluster=self._cluster, workers=self._workers).run)
             nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, path=self._store.path).run)
             nursery.start_soon(self._leftovers.run)
+            nursery.start_soon(FoundCopyReporter(cluster=self._cluster, store=self._store, workers=self._workers).run)
             nursery.start_soon(self._watch)
             while True:
                 links, self._new_links = self._new_links, []

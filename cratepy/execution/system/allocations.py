@@ -74,7 +74,7 @@ def _missing(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place:
     if copy.failed_attempts >= place.retries_max:
         return (
             f"it could not be opened, {copy.failed_attempts} times in a row: {copy.reason}. ALTER CLUSTER REROUTE RETRY FAILED "
-            "tries again",
+            f"tries again{_describe_promotion(state, routing) if copy.is_primary else ''}",
             None,
         )
     if copy.is_primary and routing.in_sync:
@@ -82,7 +82,7 @@ def _missing(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place:
         home = state.nodes.get(copy.last_node_id or "")
         reasons = ["the only node whose disk holds this copy", *([] if home else ["the node is not in the cluster"])]
         decision = {"node_id": copy.last_node_id, "node_name": home and home.name, "explanations": reasons}
-        return "it waits for a node with its data", [decision]
+        return f"it waits for a node with its data{_describe_promotion(state, routing)}", [decision]
     if copy.reason == NODE_LEFT and copy.last_node_id is not None and copy.last_node_id not in state.nodes:
         return f"its node {copy.last_node_id} left and is waited for (unassigned.node_left.delayed_timeout)", None
     forbidden = place.deciders.against_making(is_primary=copy.is_primary)
@@ -93,6 +93,22 @@ def _missing(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place:
     return (
         "cannot allocate because allocation is not permitted to any of the nodes",
         _decisions(state, routing, copy, place),
+    )
+
+
+def _describe_promotion(state: ClusterState, routing: ShardRouting) -> str:
+    """Return a sentence on how to promote an outdated copy of the shard; empty if no node is known to have one."""
+    holders = (
+        state.nodes.get(copy.node_id or copy.last_node_id or "")
+        for copy in routing.copies[1:]
+        if copy.allocation_id and copy.allocation_id not in routing.in_sync
+    )
+    names = sorted({node.name for node in holders if node is not None})
+    if not names:
+        return ""
+    return (
+        f". An older copy, which may lack acknowledged writes, is on [{', '.join(names)}]: ALTER TABLE ... REROUTE "
+        f"PROMOTE REPLICA SHARD {routing.shard} ON '{names[0]}' WITH (accept_data_loss = true) makes it the primary"
     )
 
 

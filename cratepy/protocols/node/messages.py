@@ -20,7 +20,8 @@ _REQUEST_HEAD: Final = struct.Struct(">IB")
 
 #: What a node understands beyond the protocol's version, so that nodes of two versions can be in one cluster: 2 reads single rows
 #: as plain values (``shard/write`` with a schema), 3 runs plans with ``has_current_nodes``.
-MESSAGES: Final = 3
+#: 4 applies the command ``CopiesFound`` as master.
+MESSAGES: Final = 4
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,7 +10,14 @@ import pytest
 from cratepy.cluster.commands import apply
 from cratepy.execution.system.allocations import allocations
 from cratepy.execution.system.view import SystemView
-from cratepy.model.commands import AlterTableSettings, DiskFilled, MoveCopies, SetClusterSettings
+from cratepy.model.commands import (
+    AlterTableSettings,
+    CopiesFound,
+    DiskFilled,
+    FoundCopy,
+    MoveCopies,
+    SetClusterSettings,
+)
 from cratepy.model.names import RelationName
 from cratepy.model.state import ClusterState
 from tests.cluster.states import created, next_version, node, with_nodes
@@ -63,6 +70,12 @@ def test_a_replica_without_a_node_says_what_speaks_against_each() -> None:
 def test_the_reason_is_told(state: ClusterState, explanation: str) -> None:
     told = [row["explanation"] or "" for row in _rows(state)]
     assert any(explanation.replace("\\", "") in one for one in told), told
+
+
+def test_a_shard_without_a_primary_says_how_to_promote_an_older_copy() -> None:
+    found = CopiesFound("b", (FoundCopy(table_uuid="uuid-t", shard=0, allocation_id="old"),))
+    primary, _ = _rows(apply(with_nodes(_table(0), node("b")), found))
+    assert "PROMOTE REPLICA SHARD 0 ON 'b' WITH (accept_data_loss = true)" in primary["explanation"]
 
 
 def test_a_move_is_told() -> None:
