@@ -1,0 +1,74 @@
+"""``python -m tests.privileges`` checks random users, then that each statement has an effect if it is allowed."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+import trio
+
+from cratepy.model.names import SUPERUSER
+from tests.privileges.checking import check_catalog_functions, check_statements, check_system_tables, find_leaks
+from tests.privileges.node import start_node
+from tests.privileges.statements import STATEMENTS
+from tests.privileges.users import FIXED_USERS, User, draw_user
+
+#: Even for the superuser these leave no trace in the cluster state, in rows or in the reply.
+_WITHOUT_TRACE = (
+    "REFRESH",
+    "OPTIMIZE",
+    "ANALYZE",
+    "EXPLAIN",
+    "ALTER CLUSTER REROUTE",
+    "ALTER CLUSTER GC",
+    "IMPORT",
+    "RESTORE SNAPSHOT store.everything USERMANAGEMENT",
+    "SELECT * FROM blob",
+    "SELECT * FROM read_json",
+)
+
+
+async def _check_user(user: User) -> list[str]:
+    async with start_node() as node:
+        await node.run(user.write_script())
+        checks = (check_system_tables, check_catalog_functions, check_statements)
+        return [fault for check in checks for fault in await check(node, user)]
+
+
+async def _check_trace(script: str) -> list[str]:
+    """A statement that does nothing for the superuser either would prove nothing about privileges."""
+    async with start_node() as node:
+        state, data = node.read_state(), await node.read_data()
+        reply = await node.attempt(script, SUPERUSER)
+        has_read = "ERROR" not in reply and find_leaks(User("guest"), script, reply)
+        if has_read or node.read_state() != state or await node.read_data() != data:
+            return []
+        return [f"{script}: does nothing for the superuser: {reply}"]
+
+
+async def _run(seeds: range, *, checks_traces: bool) -> int:
+    faults = 0
+    users = [*FIXED_USERS, *map(draw_user, seeds)]
+    scripts = [script for needs, script in STATEMENTS if checks_traces and needs]
+    checks = [(_check_user, user) for user in users]
+    checks += [(_check_trace, script) for script in scripts if not script.startswith(_WITHOUT_TRACE)]
+    for check, subject in checks:
+        for fault in await check(subject):
+            faults += 1
+            print(fault, flush=True)
+    print(f"{len(users)} users, {len(STATEMENTS)} statements, {faults} faults")
+    return 1 if faults else 0
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.privileges", description=__doc__)
+    parser.add_argument("--seed", type=int, default=0, help="of the first random user; each has its own")
+    parser.add_argument("--users", type=int, default=200)
+    parser.add_argument("--users-only", action="store_true", help="do not run the statements as the superuser")
+    options = parser.parse_args()
+    seeds = range(options.seed, options.seed + options.users)
+    return trio.run(lambda: _run(seeds, checks_traces=not options.users_only))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,96 @@
+"""Runs statements as users who lack a privilege, and reports each change and each leak as a line of text."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from cratepy.functions import catalog
+from cratepy.model.catalog_objects import ForeignTable, user_type
+from cratepy.model.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid
+from cratepy.model.state import ClusterState
+from cratepy.model.system_tables import system_tables
+from cratepy.model.types import type_oid
+from tests.privileges.node import LocalNode
+from tests.privileges.statements import PROTECTED, STATEMENTS
+from tests.privileges.users import User
+
+#: AL shows other users' statements and errors in these tables, and those name tables.
+_STATEMENT_LOGS = ("sys.jobs", "sys.jobs_log", "sys.operations_log", "sys.sessions", "pg_catalog.pg_stat_activity")
+
+
+def find_leaks(user: User, script: str, reply: str) -> list[str]:
+    """Returns the words of a reply that belong to a hidden object and that the statement did not contain."""
+    hidden = [name.rpartition(".")[2] for name in PROTECTED if not user.sees(name)]
+    for table in ("wages", "shifts"):
+        can_read = user.may("DQL", f"vault.{table}") or user.may("DML", f"vault.{table}")
+        hidden += [] if can_read else [f"{table}_value"]
+    words = set(re.findall(r"\w+", reply)) - set(re.findall(r"\w+", script))
+    return sorted(word for word in words if any(name in word for name in hidden))
+
+
+async def check_statements(node: LocalNode, user: User) -> list[str]:
+    """Runs each statement for which the user lacks a privilege. Stops at the first change, which spoils the objects."""
+    state, data, faults = node.read_state(), await node.read_data(), []
+    scripts = [script for needs, script in STATEMENTS if not needs or user.lacks(needs)]
+    for script in scripts:
+        reply = await node.attempt(script, user.name)
+        if (leaks := find_leaks(user, script, reply)) or "XX000" in reply:
+            faults.append(f"{user.name}: {script}: shows {leaks} in {reply[:300]}")
+        if node.read_state() != state:
+            return [*faults, f"{user.name}: {script}: changes the cluster state"]
+    # No statement undoes another one's change of rows, so one comparison is enough.
+    changed = [f"{name} to {rows}" for name, rows in (await node.read_data()).items() if rows != data[name]]
+    return faults + [f"{user.name}: a statement changes {change}" for change in changed]
+
+
+async def check_system_tables(node: LocalNode, user: User) -> list[str]:
+    """Reads every system table. It has to run before the user's own statements, which name tables, are in the logs."""
+    faults = []
+    for name in map(str, system_tables()):
+        if name not in _STATEMENT_LOGS or not user.may("AL"):
+            reply = await node.attempt(f"SELECT * FROM {name}", user.name)
+            if leaks := find_leaks(user, "", reply):
+                faults.append(f"{user.name}: {name} shows {leaks}")
+    return faults
+
+
+async def check_catalog_functions(node: LocalNode, user: User) -> list[str]:
+    """Requires each catalog function to answer for a hidden object as for an object that does not exist."""
+    hidden = [(name, oid) for name, oid in _list_oids(node.cluster.state) if not user.sees(name)]
+    faults = []
+    for call, takes_name in _list_calls():
+        missing = "nowhere.nothing" if takes_name else "999999"
+        expected = (await node.attempt(call.format(missing), user.name)).replace(missing, "?")
+        for value in dict.fromkeys(name if takes_name else str(oid) for name, oid in hidden):
+            reply = await node.attempt(call.format(value), user.name)
+            is_unknown_schema = "SchemaUnknown" in expected and "SchemaUnknown" in reply  # It repeats half the name.
+            if reply.replace(value, "?") != expected and not is_unknown_schema:
+                faults.append(f"{user.name}: {call.format(value)}: {reply}, not {expected}")
+    return faults
+
+
+def _list_oids(state: ClusterState) -> list[tuple[str, int]]:
+    """Returns the oids of the protected objects, and of their keys and constraints."""
+    tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
+    relations = (*tables, *state.views.values(), *state.sequences.values(), *state.defined(ForeignTable))
+    oids = [("vault", schema_oid("vault")), *((str(one.name), one.oid) for one in relations)]
+    oids += [(str(user_type(kind).name), type_oid(kind)) for kind in state.user_types()]
+    oids += [(str(table.name), table.oid + PRIMARY_KEY_INDEX_OFFSET) for table in tables]
+    oids += [(str(table.name), constraint_oid(table.oid, check.name)) for table in tables for check in table.checks]
+    return [(name, oid) for name, oid in oids if name in PROTECTED]
+
+
+def _list_calls() -> Iterator[tuple[str, bool]]:
+    """Yields queries with a place for an object, and whether the place takes a name rather than an oid."""
+    for declaration in catalog.DECLARATIONS:
+        for signature in declaration.signatures:
+            match [kind.kind for kind in signature.parameters]:
+                case [first, *rest]:
+                    others = "".join({"text": ", 'id'", "boolean": ", true"}.get(kind, ", 1") for kind in rest)
+                    place = "'{}'" if first == "text" else f"{{}}::{first}"
+                    yield f'SELECT "{declaration.name}"({place}{others}) AS answer', first == "text"
+    for cast in ("regclass", "regtype", "regnamespace"):
+        yield f"SELECT '{{}}'::{cast} AS answer", True
+    yield "SELECT pg_table_size({}) AS answer", False
+    yield "SELECT has_table_privilege('victim', '{}', 'SELECT') AS answer", True

@@ -1,0 +1,120 @@
+"""Runs a node in the test's process, so that a test can compare whole cluster states."""
+
+from __future__ import annotations
+
+import base64
+import socket
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.clock import SystemClock
+from cratepy.cluster.options import ClusterOptions
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError
+from cratepy.execution.chains import all_rows
+from cratepy.execution.snapshots.places import RepositoryPlaces
+from cratepy.model.names import SUPERUSER, quoted_name
+from cratepy.model.plan import CopyStreamPlan, ReadPublicationPlan
+from cratepy.model.state import ClusterState
+from cratepy.server.session import Session
+from cratepy.server.statement_services import StatementServices
+from tests.privileges.statements import SETUP
+
+
+class LocalNode:
+    """A node without listeners for clients. In statements, ``$DIR`` is its directory and ``$PORT`` a closed port."""
+
+    def __init__(self, directory: Path, closed_port: int) -> None:
+        clock = SystemClock()
+        self._files = directory / "files"
+        self._files.mkdir(parents=True)
+        (self._files / "rows.json").write_text('{"id": 77}\n')
+        self._closed_port = closed_port
+        options = ClusterOptions(data_path=directory, node_name="n1", is_single_node=True, transport_ports=(0,))
+        self.cluster = ClusterService(options, clock=clock)
+        self.services = StatementServices(
+            self.cluster,
+            path=directory / "nodes" / "0",
+            spill_path=directory,
+            clock=clock,
+            memory_bytes=1024 * limits.MIB,
+            places=RepositoryPlaces((self._files,)),
+        )
+
+    def open_session(self, user: str) -> Session:
+        return Session(self.services.for_sessions, user=user, aborts_transactions=False)
+
+    def split(self, script: str) -> list[str]:
+        return script.replace("$DIR", str(self._files)).replace("$PORT", str(self._closed_port)).split("; ")
+
+    async def run(self, script: str, user: str = SUPERUSER) -> list[tuple[Any, ...]]:
+        """Runs statements in a new session and returns the rows of the last one. Raises CrateError."""
+        session = self.open_session(user)
+        try:
+            return [await _execute(session, text, []) for text in self.split(script)][-1]
+        finally:
+            await session.aclose()
+
+    async def attempt(self, script: str, user: str) -> str:
+        """Runs statements in a new session and returns all that the client is told, errors included."""
+        session, replies = self.open_session(user), list[object]()
+        for text in self.split(script):
+            try:
+                replies.append(await _execute(session, text, replies))
+            except CrateError as error:
+                replies.append(f"ERROR {error.sqlstate} {error.labelled}")
+        await session.aclose()
+        return " ".join(map(str, replies))
+
+    def read_state(self) -> ClusterState:
+        """Returns the cluster state without the fields that also change when a command has no effect."""
+        return msgspec.structs.replace(self.cluster.state, version=0, done=())
+
+    async def read_data(self) -> dict[str, list[str]]:
+        """Returns the rows of all open tables, and the names of the files that statements can write."""
+        tables = [table.definition for table in self.cluster.state.tables.values()]
+        names = [quoted_name(one.name.schema, one.name.name) for one in tables if one.is_lasting and not one.is_closed]
+        data = {"files": sorted(map(str, self._files.rglob("*")))}
+        for name in names:
+            data[name] = sorted(map(str, await self.run(f"REFRESH TABLE {name}; SELECT * FROM {name}")))
+        return data
+
+
+async def _execute(session: Session, text: str, told: list[object]) -> list[tuple[Any, ...]]:
+    """Returns a statement's rows, and appends its column names and notices to ``told``."""
+    compiled, parameters = await session.compile(text), ()
+    if isinstance(compiled.plan, CopyStreamPlan):  # A connection runs the inner statement in this way.
+        parameters = (88,) * len(compiled.plan.columns)
+        compiled = await session.compile(compiled.plan.statement)
+    result = await session.execute(compiled, parameters)
+    rows = await all_rows(result)
+    session.finish()
+    if isinstance(compiled.plan, ReadPublicationPlan):
+        told.append(base64.b64decode(rows[0][0]))
+    told += [*(column.name for column in result.columns or ()), *result.notices, *result.warnings]
+    return rows
+
+
+@asynccontextmanager
+async def start_node() -> AsyncIterator[LocalNode]:
+    """Starts a node that holds the protected objects."""
+    with tempfile.TemporaryDirectory() as directory, socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))  # It never listens, so the foreign server and the publisher refuse at once.
+        node = LocalNode(Path(directory), reserved.getsockname()[1])
+        try:
+            async with trio.open_nursery() as nursery:
+                await nursery.start(node.services.execution.run)
+                await nursery.start(node.cluster.run)
+                await node.cluster.wait_for(lambda state: state.version > 0, timeout_s=60)
+                await node.run("; ".join(SETUP))
+                yield node
+                nursery.cancel_scope.cancel()
+        finally:
+            node.services.store.close()

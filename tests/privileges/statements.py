@@ -1,0 +1,247 @@
+"""The protected objects, and every kind of statement with privileges that it needs.
+
+The schema ``vault`` and the BLOB table are protected; users work in the schema ``own``. Every column, label, comment
+and value of a protected object contains the object's name, so a reply can be searched for that name.
+"""
+
+from __future__ import annotations
+
+_ONE_SHARD = "CLUSTERED INTO 1 SHARDS"
+_BODY = "RETURNS text LANGUAGE javascript AS"
+WAIT = "wait_for_completion = true"
+_PEER = "'crate://127.0.0.1:$PORT?user=u'"
+SETUP = (
+    "CREATE SCHEMA vault",
+    "CREATE TYPE own.grade AS ENUM ('high')",
+    "CREATE SEQUENCE own.numbers",
+    f"CREATE FUNCTION own.stamp() {_BODY} 'function stamp() {{ return \"s\" }}'",
+    f"CREATE TABLE own.decoy (id int PRIMARY KEY, note text) {_ONE_SHARD}",
+    "INSERT INTO own.decoy VALUES (1, 'plain')",
+    "CREATE VIEW own.plain AS SELECT 1 AS id",
+    "CREATE TABLE vault.wages (id serial PRIMARY KEY, wages_text varchar(20), wages_grade own.grade,"
+    " wages_number bigint DEFAULT nextval('own.numbers'), wages_stamp text DEFAULT own.stamp(),"
+    f" wages_spare int NOT NULL DEFAULT 1, CONSTRAINT wages_check CHECK (id > 0)) {_ONE_SHARD}",
+    "INSERT INTO vault.wages (id, wages_text, wages_stamp) VALUES (1, 'wages_value', '')",
+    "COMMENT ON TABLE vault.wages IS 'wages_comment'",
+    "COMMENT ON COLUMN vault.wages.id IS 'wages_column_comment'",
+    f"CREATE TABLE vault.shifts (id int, shifts_text text, day int) PARTITIONED BY (day) {_ONE_SHARD}"
+    " WITH (refresh_interval = 2000)",
+    "INSERT INTO vault.shifts VALUES (1, 'shifts_value', 1)",
+    "CREATE VIEW vault.recap AS SELECT id, id AS recap_column FROM own.decoy",
+    "CREATE SEQUENCE vault.tickets",
+    "CREATE TYPE vault.motive AS ENUM ('motive_label')",
+    "CREATE TYPE vault.couple AS (couple_field int)",
+    f"CREATE FUNCTION vault.formula() {_BODY} 'function formula() {{ return \"formula_result\" }}'",
+    f"CREATE BLOB TABLE scans {_ONE_SHARD}",
+    "CREATE SERVER remote FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '$PORT')",
+    "CREATE USER MAPPING FOR public SERVER remote",
+    "CREATE FOREIGN TABLE vault.abroad (id int, abroad_column text) SERVER remote",
+    "CREATE ANALYZER words (TOKENIZER standard)",
+    "CREATE USER victim",
+    "CREATE ROLE staff",
+    "GRANT staff TO victim",
+    "GRANT DQL ON TABLE vault.wages TO victim",
+    "CREATE PUBLICATION published FOR TABLE vault.shifts",
+    f"CREATE SUBSCRIPTION subscribed CONNECTION {_PEER} PUBLICATION p WITH (enabled = false)",
+    "SET GLOBAL PERSISTENT stats.jobs_log_size = 500",
+    "CREATE REPOSITORY store TYPE fs WITH (location = 'store')",
+    # These two exist only in the snapshot, so that a restore has something to create.
+    "CREATE VIEW vault.former AS SELECT 1 AS former_column",
+    "CREATE TYPE vault.bygone AS ENUM ('bygone_label')",
+    "INSERT INTO vault.shifts VALUES (2, 'shifts_value', 2)",
+    f"CREATE SNAPSHOT store.everything ALL WITH ({WAIT})",
+    "DROP VIEW vault.former",
+    "DROP TYPE vault.bygone",
+    "DELETE FROM vault.shifts WHERE day = 2",
+    "REFRESH TABLE own.decoy, vault.wages, vault.shifts",
+)
+PROTECTED = (
+    "vault",
+    "blob.scans",
+    *(f"vault.{name}" for name in ("wages", "shifts", "recap", "tickets", "motive", "couple", "formula", "abroad")),
+    *("vault.former", "vault.bygone"),
+)
+_RESTORE = "RESTORE SNAPSHOT store.everything"
+
+#: Privileges, and statements that need them all. Each ``[a|b]`` stands for its alternatives, ``[a]`` for a or nothing.
+_TEMPLATES: dict[str, tuple[str, ...]] = {
+    "DQL vault.wages": (
+        "[EXPLAIN|EXPLAIN ANALYZE|EXPLAIN VERBOSE|] SELECT * FROM vault.wages [WHERE id = 1]",
+        "SET search_path = vault; SELECT * FROM wages",
+        "SELECT (SELECT max(wages_text) FROM vault.wages)",
+        "SELECT w.* FROM own.decoy d JOIN vault.wages w ON w.id = d.id",
+        "WITH w AS (SELECT * FROM vault.wages) SELECT * FROM w",
+        "DECLARE c CURSOR WITH HOLD FOR SELECT * FROM vault.wages; FETCH ALL FROM c",
+        "PREPARE p AS SELECT * FROM vault.wages; EXECUTE p",
+        "COPY [vault.wages|(SELECT * FROM vault.wages)] TO STDOUT",
+        "SHOW CREATE TABLE vault.wages",
+        "CREATE [TEMPORARY TABLE made|TABLE own.made|TABLE IF NOT EXISTS own.made] AS SELECT * FROM vault.wages",
+        "CREATE TABLE own.made (LIKE vault.wages [INCLUDING ALL])",
+        "CREATE [VIEW own.made|OR REPLACE VIEW own.plain] AS SELECT * FROM vault.wages",
+        "INSERT INTO own.decoy SELECT id + 1, wages_stamp FROM vault.wages",
+        "UPDATE own.decoy SET note = w.wages_text FROM vault.wages w",
+        "DELETE FROM own.decoy [USING vault.wages|WHERE id IN (SELECT id FROM vault.wages)]",
+        "MERGE INTO own.decoy d USING vault.wages w ON w.id = d.id WHEN MATCHED THEN DELETE",
+        "ALTER CLUSTER SWAP TABLE vault.wages TO own.decoy [WITH (drop_source = true)]",
+        "ALTER CLUSTER SWAP TABLE own.decoy TO vault.wages",
+        f"{_RESTORE} TABLE vault.wages WITH ({WAIT}, schema_rename_replacement = 'own')",
+        "REFRESH TABLE [own.decoy,] vault.wages",
+    ),
+    "DQL vault.shifts": (
+        f"{_RESTORE} TABLE vault.shifts [PARTITION (day = 2)] WITH ({WAIT}, schema_rename_replacement = 'own')",
+    ),
+    "DQL vault.recap": ("SELECT * FROM vault.recap",),
+    "DQL vault.abroad": ("EXPLAIN SELECT * FROM vault.abroad",),
+    "DQL blob.scans": ("SELECT * FROM blob.scans",),
+    "DQL vault": ("SELECT vault.formula()", "CREATE TABLE own.made (a text DEFAULT vault.formula())"),
+    "DML vault.wages": (
+        "INSERT INTO vault.wages (id) VALUES (2) [ON CONFLICT DO NOTHING] [RETURNING *]",
+        "INSERT INTO vault.wages (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET wages_spare = 2 [RETURNING *]",
+        "UPDATE vault.wages SET wages_spare = 2 [WHERE id = 1] [RETURNING *]",
+        "DELETE FROM vault.wages [WHERE id = 1] [RETURNING *]",
+        "TRUNCATE [own.decoy,] vault.wages [RESTART IDENTITY|CASCADE|]",
+        "WITH gone AS (DELETE FROM vault.wages RETURNING *) SELECT * FROM gone",
+        "MERGE INTO vault.wages w USING own.decoy d ON w.id = d.id WHEN MATCHED THEN DELETE",
+        "PREPARE p AS DELETE FROM vault.wages; EXECUTE p",
+        "COPY vault.wages (id) FROM [STDIN|'$DIR/rows.json']",
+        "SELECT [nextval('vault.wages_id_seq')|setval('vault.wages_id_seq', 9)]",
+        "ALTER CLUSTER SWAP TABLE vault.wages TO own.decoy",
+    ),
+    "DML vault.shifts": ("DELETE FROM vault.shifts WHERE day = 1", "INSERT INTO vault.shifts (day) VALUES (3)"),
+    "DML vault.tickets": (
+        "SELECT [nextval('vault.tickets')|setval('vault.tickets', 9)]",
+        "INSERT INTO own.decoy (id) VALUES (2), (nextval('vault.tickets'))",
+        "CREATE TABLE own.made (id int DEFAULT nextval('vault.tickets'))",
+    ),
+    "DDL vault.wages": (
+        "DROP TABLE [IF EXISTS|IF EXISTS own.missing,|own.decoy,|] vault.wages [CASCADE]",
+        "SET search_path = vault; DROP TABLE [IF EXISTS] wages",
+        "DROP SCHEMA [IF EXISTS|IF EXISTS missing,|] vault CASCADE",
+        "DROP SEQUENCE [IF EXISTS] own.numbers CASCADE",
+        "ALTER TABLE [IF EXISTS] vault.wages [RENAME TO other|CLOSE|SET (number_of_shards = 2)]",
+        "ALTER TABLE vault.wages [ADD COLUMN|ADD COLUMN IF NOT EXISTS] extra int [, ADD CHECK (id < 9)]",
+        "ALTER TABLE vault.wages DROP [COLUMN wages_spare|COLUMN IF EXISTS wages_spare|CONSTRAINT wages_check]",
+        "ALTER TABLE vault.wages DROP CONSTRAINT IF EXISTS wages_check",
+        "ALTER TABLE vault.wages ALTER wages_spare [SET DEFAULT 2|DROP DEFAULT|DROP NOT NULL]",
+        "ALTER TABLE vault.wages ALTER wages_text TYPE varchar(30)",
+        "ALTER TABLE vault.wages [ALTER wages_text SET NOT NULL|ADD CHECK (id < 9)|RENAME wages_spare TO other]",
+        "ALTER TABLE vault.wages REROUTE CANCEL SHARD 0 ON 'n1' WITH (allow_primary = true)",
+        "ALTER CLUSTER SWAP TABLE own.decoy TO vault.wages WITH (drop_source = true)",
+        "ALTER SEQUENCE [IF EXISTS] vault.wages_id_seq RESTART WITH 5",
+        "COMMENT ON [TABLE vault.wages|COLUMN vault.wages.id] IS 'changed'",
+        "OPTIMIZE TABLE [own.decoy,] vault.wages",
+        f"CREATE SNAPSHOT store.made [ALL|TABLE own.decoy, vault.wages] WITH ({WAIT})",
+        f"{_RESTORE} TABLE vault.wages WITH ({WAIT}, table_rename_replacement = 'planted')",
+        f"{_RESTORE} TABLES WITH ({WAIT}, schema_rename_replacement = 'own', table_rename_replacement = 'old_$1')",
+    ),
+    "DDL vault.shifts": (
+        "ALTER TABLE [ONLY] vault.shifts [SET (refresh_interval = 5)|RESET (refresh_interval)]",
+        "ALTER TABLE vault.shifts PARTITION (day = 1) [CLOSE|SET (refresh_interval = 5)|SET (number_of_shards = 2)]",
+        f"CREATE SNAPSHOT store.made TABLE vault.shifts PARTITION (day = 1) WITH ({WAIT})",
+        f"{_RESTORE} TABLE vault.shifts PARTITION (day = 2) WITH ({WAIT} [, ignore_unavailable = true])",
+    ),
+    "DDL vault.recap": (
+        "DROP VIEW [IF EXISTS] vault.recap",
+        "DROP VIEW own.plain, vault.recap",
+        "CREATE OR REPLACE VIEW vault.recap AS SELECT 1",
+        "ALTER TABLE vault.recap RENAME TO other",
+        "COMMENT ON VIEW vault.recap IS 'changed'",
+        f"{_RESTORE} [VIEWS|METADATA]",
+    ),
+    "DDL blob.scans": ("DROP [BLOB TABLE scans|BLOB TABLE IF EXISTS scans|TABLE IF EXISTS blob.scans]",),
+    "DDL blob": ("CREATE BLOB TABLE made",),
+    "DDL vault": (
+        "CREATE TABLE [IF NOT EXISTS] vault.made [(id int)|AS SELECT 1 AS id|(LIKE own.decoy)]",
+        "CREATE [OR REPLACE] VIEW vault.made AS SELECT 1",
+        "CREATE SEQUENCE [IF NOT EXISTS] vault.made",
+        "ALTER SEQUENCE [IF EXISTS] vault.tickets RESTART WITH 5",
+        "DROP SEQUENCE [IF EXISTS] vault.tickets [CASCADE]",
+        "CREATE TYPE vault.made AS [ENUM ('a')|(a int)]",
+        "ALTER TYPE vault.motive ADD VALUE [IF NOT EXISTS] 'added' [BEFORE 'motive_label']",
+        "DROP TYPE [IF EXISTS] vault.motive [, vault.couple]",
+        f"CREATE [OR REPLACE] FUNCTION vault.made() {_BODY} 'function made() {{}}'",
+        f"CREATE OR REPLACE FUNCTION vault.formula() {_BODY} 'function formula() {{}}'",
+        "DROP FUNCTION [IF EXISTS] vault.formula()",
+        "DROP SCHEMA [IF EXISTS] vault CASCADE",
+        f"{_RESTORE} UDFS",
+        f"{_RESTORE} TABLE own.decoy WITH ({WAIT}, schema_rename_replacement = 'vault')",
+    ),
+    "DDL": (
+        "CREATE SCHEMA [IF NOT EXISTS] made",
+        "CREATE ANALYZER made (TOKENIZER standard)",
+        "DROP ANALYZER words",
+        "CREATE REPOSITORY made TYPE fs WITH (location = 'made')",
+        "ALTER REPOSITORY store SET (compress = false)",
+        "DROP [REPOSITORY store|SNAPSHOT store.everything]",
+        f"CREATE SNAPSHOT store.made TABLE own.decoy WITH ({WAIT})",
+        f"{_RESTORE} TABLE own.decoy WITH ({WAIT}, table_rename_replacement = 'copy')",
+    ),
+    "AL vault.abroad": ("DROP FOREIGN TABLE [IF EXISTS] vault.abroad", "DROP SERVER [IF EXISTS] remote CASCADE"),
+    "AL vault": (
+        "CREATE FOREIGN TABLE [IF NOT EXISTS] vault.made (id int) SERVER remote",
+        "IMPORT FOREIGN SCHEMA public FROM SERVER remote INTO vault",
+    ),
+    "AL, DQL vault.wages": (
+        "[GRANT|DENY] DQL ON TABLE vault.wages TO staff",
+        "REVOKE DQL ON TABLE vault.wages FROM victim",
+        "CREATE PUBLICATION made FOR TABLE vault.wages",
+    ),
+    "AL": (
+        "CREATE [USER|ROLE] made",
+        "ALTER USER victim SET (password = 'stolen')",
+        "DROP USER [IF EXISTS] victim",
+        "[GRANT DQL TO victim|REVOKE staff FROM victim]",
+        "[SET GLOBAL stats.enabled = false|RESET GLOBAL stats.jobs_log_size]",
+        "ALTER CLUSTER [REROUTE RETRY FAILED|GC DANGLING ARTIFACTS]",
+        "ANALYZE",
+        "CREATE SERVER [IF NOT EXISTS] made FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '$PORT')",
+        "ALTER SERVER remote OPTIONS (ADD dbname 'other')",
+        "CREATE USER MAPPING [IF NOT EXISTS] FOR victim SERVER remote",
+        "DROP USER MAPPING [IF EXISTS] FOR public SERVER remote",
+        "CREATE PUBLICATION made FOR ALL TABLES",
+        f"CREATE SUBSCRIPTION made CONNECTION {_PEER} PUBLICATION p WITH (enabled = false)",
+        f"{_RESTORE} USERMANAGEMENT",
+    ),
+    "FILES": ("SELECT * FROM read_json('$DIR/rows.json')", "COPY own.decoy FROM '$DIR/rows.json'"),
+    "PYTHON": ("CREATE FUNCTION own.made() RETURNS int LANGUAGE python AS 'def made(): return 1'",),
+    "SUPERUSER": (
+        "COPY own.decoy TO DIRECTORY '$DIR'",
+        "ALTER PUBLICATION published [ADD TABLE own.decoy|DROP TABLE vault.shifts|SET TABLE own.decoy]",
+        "DROP [PUBLICATION|PUBLICATION IF EXISTS] published",
+        "[ALTER SUBSCRIPTION subscribed ENABLE|DROP SUBSCRIPTION subscribed|DROP SUBSCRIPTION IF EXISTS subscribed]",
+    ),
+    # These change nothing, whoever runs them. Many fail, and their errors could name a hidden object.
+    "": (
+        "SET SESSION AUTHORIZATION crate; SELECT count(*) FROM pg_class WHERE relname = 'none'",
+        "BEGIN; SET search_path = vault; SHOW search_path; RESET ALL; ROLLBACK",
+        "[DEALLOCATE ALL|DISCARD ALL|DISCARD TEMP|CLOSE ALL|KILL ALL|LISTEN anything|COPY own.decoy TO PROGRAM 'x']",
+        "SHOW [SCHEMAS|TABLES|TABLES FROM vault|ALL]",
+        "SHOW COLUMNS FROM [vault.wages|vault.recap|vault.abroad]",
+        "SELECT * FROM [vault.wage|vault.recp|blob.scan|vaul.none]",
+        "SET search_path = vault; SELECT * FROM wage; SELECT formul(); SELECT formula(1); SELECT NULL::motiv",
+        "SELECT [enum_range(NULL::vault.motive)|enum_first(NULL::vault.motive)|(NULL::vault.couple).couple_fiel]",
+        "PREPARE p (vault.motive) AS SELECT enum_range($1); EXECUTE p (NULL)",
+        "DROP [TYPE own.grade|SEQUENCE own.numbers|FUNCTION own.stamp()|SERVER remote|SCHEMA vault]",
+        "DROP SCHEMA [IF EXISTS] own [CASCADE]",
+        "CREATE [TABLE IF NOT EXISTS vault.wages AS SELECT 5 AS id|SCHEMA IF NOT EXISTS vault]",
+        "CREATE VIEW vault.recap AS SELECT 1",
+        "ALTER TABLE own.decoy OWNER TO victim",
+        f"{_RESTORE} [ALL|TABLES]",
+    ),
+}
+
+
+def _expand(template: str) -> list[str]:
+    before, bracket, rest = template.partition("[")
+    if not bracket:
+        return [" ".join(template.split())]
+    choices, _, after = rest.partition("]")
+    options = choices.split("|") if "|" in choices else [choices, ""]
+    return [text for option in options for text in _expand(before + option + after)]
+
+
+#: Pairs of the privileges needed and a script of one or more statements.
+STATEMENTS = (
+    *((needs, script) for needs, templates in _TEMPLATES.items() for one in templates for script in _expand(one)),
+    ("DQL vault.shifts", """READ PUBLICATION '{"$": "tables", "publications": ["published"]}'"""),
+)

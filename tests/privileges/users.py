@@ -1,0 +1,94 @@
+"""The users of the test, and a reference implementation of the rule in docs/operations/security.md."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from random import Random
+
+PERMISSIONS = ("DQL", "DML", "DDL", "AL")
+#: What can be granted on: the cluster, schemas, and relations.
+SECURABLES = {
+    "": "",
+    "own": "ON SCHEMA own",
+    "vault": "ON SCHEMA vault",
+    "blob": "ON SCHEMA blob",
+    "vault.wages": "ON TABLE vault.wages",
+    "vault.shifts": "ON TABLE vault.shifts",
+    "vault.abroad": "ON TABLE vault.abroad",
+    "vault.recap": "ON VIEW vault.recap",
+    "blob.scans": "ON TABLE blob.scans",
+}
+_RELATIONS = [name for name in SECURABLES if "." in name]
+#: Maps a permission and a securable to True for GRANT, or False for DENY.
+Privileges = Mapping[tuple[str, str], bool]
+
+
+@dataclass(frozen=True)
+class User:
+    name: str
+    privileges: Privileges = field(default_factory=dict)
+    roles: tuple[Privileges, ...] = ()
+
+    def may(self, permission: str, name: str = "") -> bool:
+        """The narrowest privilege of the user counts. Without one, a role that denies beats those that grant."""
+        own, *inherited = (_find_narrowest(held, permission, name) for held in (self.privileges, *self.roles))
+        return own if own is not None else True in inherited and False not in inherited
+
+    def sees(self, name: str) -> bool:
+        grants = (on for held in (self.privileges, *self.roles) for (_, on), is_granted in held.items() if is_granted)
+        return any(self.may(one, name) for one in PERMISSIONS) or any(on.startswith(f"{name}.") for on in grants)
+
+    def lacks(self, needs: str) -> bool:
+        """Returns whether the user misses one of privileges such as ``DDL vault.wages, AL``."""
+        return not all(self.may(*need.split()) for need in needs.split(", ") if need)
+
+    def write_script(self) -> str:
+        """Returns the statements that create the user."""
+        script = [f"CREATE USER {self.name}", *_write_grants(self.name, self.privileges)]
+        for number, privileges in enumerate(self.roles):
+            role = f"{self.name}_role{number}"
+            script += [f"CREATE ROLE {role}", *_write_grants(role, privileges), f"GRANT {role} TO {self.name}"]
+        return "; ".join(script)
+
+
+def _find_narrowest(privileges: Privileges, permission: str, name: str) -> bool | None:
+    keys = ((permission, on) for on in (name, name.partition(".")[0], ""))
+    return next((privileges[key] for key in keys if key in privileges), None)
+
+
+def _write_grants(role: str, privileges: Privileges) -> list[str]:
+    grouped: dict[tuple[bool, str], list[str]] = {}
+    for (permission, on), is_granted in privileges.items():
+        grouped.setdefault((is_granted, on), []).append(permission)
+    return [
+        f"{'GRANT' if is_granted else 'DENY'} {', '.join(permissions)} {SECURABLES[on]} TO {role}"
+        for (is_granted, on), permissions in grouped.items()
+    ]
+
+
+def _on_each(names: list[str], *, is_granted: bool, permissions: tuple[str, ...] = PERMISSIONS) -> dict:
+    return {(permission, name): is_granted for name in names for permission in permissions}
+
+
+_OWN = _on_each(["own"], is_granted=True)
+_ALL = _on_each([""], is_granted=True) | {("FILES", ""): True}
+FIXED_USERS = (
+    User("guest"),
+    User("neighbour", _OWN),
+    User("schemas_denied", _ALL | _on_each(["vault", "blob"], is_granted=False)),
+    User("relations_denied", roles=(_ALL, _on_each(_RELATIONS, is_granted=False))),
+    *(User(f"without_{one.lower()}", _ALL | _OWN | {(one, ""): False}) for one in PERMISSIONS),
+)
+
+
+def draw_user(seed: int) -> User:
+    """Returns a user with random privileges and roles, who may do everything in the schema ``own``."""
+    chance = Random(seed)
+
+    def draw_privileges() -> dict[tuple[str, str], bool]:
+        density = chance.choice((0.1, 0.3, 0.6))
+        keys = [(permission, on) for on in SECURABLES if on != "own" for permission in PERMISSIONS]
+        return {key: chance.random() < (0.5 if key[1] else 0.8) for key in keys if chance.random() < density}
+
+    return User(f"drawn{seed}", draw_privileges() | _OWN, tuple(draw_privileges() for _ in range(chance.randrange(3))))
