@@ -57,6 +57,12 @@ def memory_bytes(root: Path = _ROOT, *, limit: int = 0) -> int:
     return int(min(installed, limit or installed, _smallest(root, "memory", _memory_limit)))
 
 
+def private_memory_bytes() -> int:
+    """Return the resident memory of this process without mapped files, which the kernel can drop; 0 if it is unknown."""
+    pages = " ".join(_lines(Path("/proc/self/statm"))).split()
+    return (int(pages[1]) - int(pages[2])) * os.sysconf("SC_PAGE_SIZE") if pages else 0
+
+
 def outer_address() -> str:
     """An IPv4 address at which other machines may reach this one: of the default route's interface, else of any; else loopback."""
     names = [name for _, name in socket.if_nameindex()]

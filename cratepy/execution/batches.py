@@ -32,7 +32,7 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
     held: int = batch.get_total_buffer_size()
     if held <= _SMALL_BYTES:
         return held
-    return sum(_array_bytes(column) for column in batch.columns)
+    return sum(array_bytes(column) for column in batch.columns)
 
 
 def slices(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) -> Iterator[pa.RecordBatch]:
@@ -108,11 +108,12 @@ def _view_bytes(array: pa.Array) -> int:
     return int(lengths[lengths > _INLINE_BYTES].sum(dtype=np.int64))
 
 
-def _array_bytes(array: pa.Array) -> int:
+def array_bytes(array: pa.Array) -> int:
+    """Return the bytes that the rows of the array refer to; bytes that several rows share count for each of them."""
     if _is_view(array.type):
         return 16 * len(array) + _view_bytes(array)
     if pa.types.is_list(array.type) and _has_views(array.type):
-        return 4 * len(array) + _array_bytes(array.flatten())
+        return 4 * len(array) + array_bytes(array.flatten())
     return (
         len(array) * max(1, array.type.bit_width // 8)
         if pa.types.is_primitive(array.type) and array.type != pa.null()

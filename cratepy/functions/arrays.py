@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from cratepy import limits
 from cratepy.errors import BadRequest, SQLParseError, UnsupportedFeature
 from cratepy.functions.arithmetic import decimal_quotient
 from cratepy.functions.list_kernels import extremes, first_lengths, lengths, overlaps
@@ -123,25 +124,21 @@ def _slice(array: list[Any] | None, start: int | None, end: int | None) -> list[
 
 
 def _set(array: list[Any], index: Any, value: Any) -> list[Any]:
-    if isinstance(index, list):
-        if value is None or len(index) != len(value):
-            raise SQLParseError(
-                "`array_set(array, indexes, values)`: the size of indexes and values must match or both be nulls"
-            )
-        for one, new in zip(index, value, strict=True):
-            array = _set(array, one, new)
-        return array
-    if index is None or index <= 0:
-        raise UnsupportedFeature("Updating arrays with indexes <= 0 is not supported")
-    if index > max(len(array), _SET_INDEX_MAX):
-        raise BadRequest(f"array index {index} exceeds the limit of {_SET_INDEX_MAX}")
-    grown = array + [None] * (index - len(array))
-    grown[index - 1] = value
+    if not isinstance(index, list):
+        index, value = [index], [value]
+    elif value is None or len(index) != len(value):
+        raise SQLParseError(
+            "`array_set(array, indexes, values)`: the size of indexes and values must match or both be nulls"
+        )
+    grown = list(array)
+    for one, new in zip(index, value, strict=True):
+        if one is None or one <= 0:
+            raise UnsupportedFeature("Updating arrays with indexes <= 0 is not supported")
+        if one > max(len(grown), limits.ARRAY_SET_INDEX_MAX):
+            raise BadRequest(f"array index {one} exceeds the limit of {limits.ARRAY_SET_INDEX_MAX}")
+        grown += [None] * (one - len(grown))
+        grown[one - 1] = new
     return grown
-
-
-#: An array grows to the index that is set; CrateDB has no bound and dies for a large one.
-_SET_INDEX_MAX: Final = 1_000_000
 
 
 def _set_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:

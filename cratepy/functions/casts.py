@@ -19,10 +19,13 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy.errors import CrateError, RelationUnknown, UnsupportedFeature, ValueConversionError
+from cratepy import limits
+from cratepy.errors import CircuitBreaking, CrateError, RelationUnknown, UnsupportedFeature, ValueConversionError
 from cratepy.functions import parsing, shapes
 from cratepy.functions.catalog_names import format_type, system_relation_name, system_relation_oid, type_oid_of_name
+from cratepy.functions.growth import cast_bytes
 from cratepy.functions.parsing import Unparsable
+from cratepy.functions.result_sizes import check_result, nested_too_deeply
 from cratepy.functions.texts_of_numbers import float_text
 from cratepy.functions.texts_of_times import date_text, timestamp_text
 from cratepy.functions.values import (
@@ -47,23 +50,37 @@ _TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time z
 _TEXTS: Final = frozenset({"text", "character"})
 _OBJECTS: Final = frozenset({"object", "geo_shape"})
 _MS_PER_S: Final = 1000
+#: A cast to one of these kinds can make a large value of a small one.
+_MAY_PAD: Final = frozenset({"character", "bit", "array"})
 
 
 def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
-    """The value as the target type; NULL stays NULL. Raises ValueConversionError.
+    """The value as the target type; NULL stays NULL. Raises ValueConversionError, or CircuitBreaking if it is too large.
 
     ``is_implicit`` refuses a text that is too long, an explicit cast cuts it.
     """
     if value is None or source == target:
         return value
     try:
+        if target.kind in _MAY_PAD or (type(value) is str and len(value) >= limits.LARGE_VALUE_BYTES):
+            _check_size(value, source, target)
         return _convert(value, source, target, is_implicit=is_implicit)
+    except RecursionError:
+        raise nested_too_deeply(f"a cast to {target.kind}") from None
     except (
         ValueError,
         decimal.InvalidOperation,
+        decimal.Overflow,
         OverflowError,
     ) as error:  # Unparsable, or too many digits for a number
         raise conversion_error(value, source, target) from error
+
+
+def _check_size(value: Any, source: DataType, target: DataType) -> None:
+    size, work = cast_bytes(value, target)
+    if size + work >= limits.LARGE_VALUE_BYTES:
+        given = len(value) if isinstance(value, str) else 0
+        check_result(f"a cast from {source.kind} to {target.name}", size, largest_argument=given, work_bytes=work)
 
 
 def tried(value: Any, source: DataType, target: DataType) -> Any:
@@ -72,9 +89,12 @@ def tried(value: Any, source: DataType, target: DataType) -> Any:
         assert source.element is not None
         assert target.element is not None
         inner, element = source.element, target.element
+        _check_size(value, source, target)
         return [tried(item, inner, element) for item in value]
     try:
         return convert(value, source, target)
+    except CircuitBreaking:
+        raise  # The value is valid, so NULL would be a wrong answer.
     except CrateError:
         return None
 

@@ -13,14 +13,14 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
+from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions import intervals
 from cratepy.functions.casts import text_of
 from cratepy.functions.intervals import DAY_MS
 from cratepy.model.types import DataType
 
-_SPECIFIER: Final = re.compile(r"%(?:(\d+)\$)?([-#+ 0,(<]*)(\d+)?(?:\.(\d+))?([tT]?[a-zA-Z%])")
-_WIDTH_MAX: Final = 50_000
+_SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\.(\d{1,99}))?([tT]?[a-zA-Z%])")
 _INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
 _DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}", "M": "{4:02d}", "S": "{5:02d}"}
 
@@ -66,8 +66,8 @@ def _padded(text: str, flags: str, width: str | None) -> str:
     if width is None:
         return text
     size = int(width)
-    if size > _WIDTH_MAX:
-        raise SQLParseError(f"width {size} exceeds the limit of {_WIDTH_MAX}")
+    if size > limits.PADDED_CHARS_MAX:
+        raise SQLParseError(f"width {size} exceeds the limit of {limits.PADDED_CHARS_MAX}")
     if "-" in flags:
         return text.ljust(size)
     if "0" in flags:
@@ -139,8 +139,8 @@ def _floating(value: Any, data_type: DataType, conversion: str, flags: str, prec
     if isinstance(value, float) and not math.isfinite(value):
         return "NaN" if math.isnan(value) else _signed("Infinity", value < 0, flags)
     digits = 6 if precision is None else int(precision)
-    if digits > _WIDTH_MAX:
-        raise SQLParseError(f"precision {digits} exceeds the limit of {_WIDTH_MAX}")
+    if digits > limits.PADDED_CHARS_MAX:
+        raise SQLParseError(f"precision {digits} exceeds the limit of {limits.PADDED_CHARS_MAX}")
     number = decimal.Decimal(value) if isinstance(value, str) else decimal.Decimal(repr(value))
     if conversion == "f":
         wide = decimal.Context(prec=digits + 400, rounding=decimal.ROUND_HALF_UP)

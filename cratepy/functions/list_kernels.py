@@ -8,8 +8,8 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.functions.kernel_results import Partly, flags, is_repeated, nulls_of, numbers, plain_texts
+from cratepy.functions.result_sizes import batch_bytes_max
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.model import compute as pc
 from cratepy.model.types import IDENTICAL_KINDS, DataType
@@ -44,7 +44,7 @@ class _Elements:
         if len(plain) == 1:
             return plain[0]
         if plain.type == pa.large_string():
-            if numbers(pc.binary_length(plain)) @ self.lengths > limits.KERNEL_BATCH_BYTES_MAX:
+            if numbers(pc.binary_length(plain)) @ self.lengths > batch_bytes_max():
                 return None
         return plain.take(np.repeat(np.arange(len(plain)), self.lengths))
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
+from cratepy import limits
 from cratepy.functions import intervals
 from cratepy.functions.intervals import DAY_MS
 from cratepy.model.addresses import normal_address
@@ -25,7 +26,7 @@ class Unparsable(ValueError):
 
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
-_FLOAT: Final = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
+_FLOAT: Final = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _BOOLEANS: Final = {
     **dict.fromkeys(("t", "true", "y", "yes", "on", "1"), True),
     **dict.fromkeys(("f", "false", "n", "no", "off", "0"), False),
@@ -269,7 +270,8 @@ def _clock_ms(clock: re.Match[str]) -> int:
 
 
 def _scaled(count: decimal.Decimal, unit: tuple[int, int, int], text: str) -> tuple[int, int, int]:
-    if count != int(count) and not unit[2]:
+    # The integer of 1e999999999 would take minutes to make.
+    if count.adjusted() > limits.NUMBER_CHARS_MAX or (count != int(count) and not unit[2]):
         raise Unparsable(text)
     months, days, milliseconds = (int(count * part) for part in unit)
     return months, days, milliseconds
@@ -327,18 +329,18 @@ def without_array_bounds(text: str) -> str:
 
 def parse_array(text: str) -> list[Any]:
     """PostgreSQL's ``{a,"b",NULL,{c}}``: items are texts, lists or None."""
-    position, items = _array_items(text.strip(), 0)
+    position, items = _array_items(text.strip(), 0, 1)
     if position != len(text.strip()):
         raise Unparsable(text)
     return items
 
 
 _PLAIN_ITEM: Final = re.compile(r'[^{},"\s\\](?:[^{},"\\]*[^{},"\s\\])?')
-_QUOTED_ITEM: Final = re.compile(r'"((?:[^"\\]|\\.)*)"', re.DOTALL)
+_QUOTED_ITEM: Final = re.compile(r'"((?:[^"\\]++|\\.)*+)"', re.DOTALL)
 
 
-def _array_items(text: str, position: int) -> tuple[int, list[Any]]:
-    if not text.startswith("{", position):
+def _array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
+    if not text.startswith("{", position) or depth > limits.STATEMENT_NESTING_MAX:
         raise Unparsable(text)
     items: list[Any] = []
     position = _skip_blanks(text, position + 1)
@@ -347,7 +349,7 @@ def _array_items(text: str, position: int) -> tuple[int, list[Any]]:
     while True:
         item: Any
         if text.startswith("{", position):
-            position, item = _array_items(text, position)
+            position, item = _array_items(text, position, depth + 1)
         elif (quoted := _QUOTED_ITEM.match(text, position)) is not None:
             position, item = quoted.end(), re.sub(r"\\(.)", r"\1", quoted[1])
         elif (plain := _PLAIN_ITEM.match(text, position)) is not None:

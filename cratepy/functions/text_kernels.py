@@ -7,8 +7,8 @@ from typing import Any
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.functions.kernel_results import Partly, flags, only_value, plain_texts, text
+from cratepy.functions.result_sizes import batch_bytes_max
 from cratepy.model import compute as pc
 
 
@@ -22,7 +22,7 @@ def replaced_parts(texts: pa.Array, olds: pa.Array, news: pa.Array) -> pa.Array 
 def stays_small(texts: pa.Array, shortest: int, new: str, groups: int = 0) -> bool:
     """Whether a batch fits its limit if all of it is matches of the shortest length; each group may hold its match."""
     matches = texts.nbytes // shortest + len(texts)
-    return bool(matches * len(new.encode()) + texts.nbytes * (1 + groups) <= limits.KERNEL_BATCH_BYTES_MAX)
+    return bool(matches * len(new.encode()) + texts.nbytes * (1 + groups) <= batch_bytes_max())
 
 
 def padding(side: str, length_max: int) -> Callable[..., Any]:
@@ -32,7 +32,7 @@ def padding(side: str, length_max: int) -> Callable[..., Any]:
         length, fill = only_value(lengths), " " if fills is None else only_value(fills)
         if length is None or fill is None or len(fill) != 1 or not 0 < length <= length_max:
             return None
-        if 4 * length * len(texts) > limits.KERNEL_BATCH_BYTES_MAX:
+        if 4 * length * len(texts) > batch_bytes_max():
             return None
         return getattr(pc, f"utf8_{side}")(pc.utf8_slice_codeunits(plain_texts(texts), 0, length), length, fill)
 
@@ -42,11 +42,7 @@ def padding(side: str, length_max: int) -> Callable[..., Any]:
 def joined_texts(separators: pa.Array, *parts: pa.Array) -> pa.Array | None:
     """``concat_ws``. Arrow's own way to skip NULLs loses the rows that have nothing else."""
     separator = only_value(separators)
-    if (
-        separator is None
-        or not parts
-        or 4 * len(separator) * len(parts) * len(separators) > limits.KERNEL_BATCH_BYTES_MAX
-    ):
+    if separator is None or not parts or 4 * len(separator) * len(parts) * len(separators) > batch_bytes_max():
         return None
     led = (pc.binary_join_element_wise(text(separator), plain_texts(part), text("")).fill_null("") for part in parts)
     return pc.utf8_replace_slice(pc.binary_join_element_wise(*led, text("")), 0, len(separator), "")
@@ -56,7 +52,7 @@ def split_texts(texts: pa.Array, delimiters: pa.Array) -> Partly | None:
     """``string_to_array``. An empty text has no parts, where Arrow gives it one."""
     delimiter, given = only_value(delimiters), plain_texts(texts)
     # Each part has a view of 16 bytes.
-    if not delimiter or 17 * given.nbytes > limits.KERNEL_BATCH_BYTES_MAX:
+    if not delimiter or 17 * given.nbytes > batch_bytes_max():
         return None
     return Partly(pc.split_pattern(given, delimiter), flags(pc.equal(given, text(""))))
 
@@ -64,7 +60,7 @@ def split_texts(texts: pa.Array, delimiters: pa.Array) -> Partly | None:
 def joined_elements(lists: pa.Array, separators: pa.Array, *_null_texts: pa.Array) -> Partly | None:
     """``array_to_string`` of texts. Arrow has NULL for a list with a NULL in it."""
     separator, given = only_value(separators), lists.cast(pa.list_(pa.string()))
-    if separator is None or 4 * len(separator) * len(given.values) > limits.KERNEL_BATCH_BYTES_MAX:
+    if separator is None or 4 * len(separator) * len(given.values) > batch_bytes_max():
         return None
     found = pc.binary_join(given, separator)
     return Partly(found, flags(pc.and_(found.is_null(), lists.is_valid())))

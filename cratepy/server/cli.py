@@ -135,8 +135,10 @@ def _start(parsed: argparse.Namespace) -> int:
             "MIMALLOC_PURGE_DELAY", "0"
         )  # Read by Arrow's and the engine's allocators when they are loaded.
     gc.disable()  # nothing that imports make is garbage; to look for it is a tenth of their time
+    from cratepy.functions.result_sizes import NODE_MEMORY
     from cratepy.server.node import run_node  # takes longer than the refusal of a wrong option should
 
+    NODE_MEMORY.limit_bytes = machine.memory_bytes(limit=config.memory_limit)
     gc.freeze()
     gc.enable()
     try:

@@ -23,6 +23,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import SQLParseError
+from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.expressions import SORTED_BY, Text, direction, render, sort_keys
 from cratepy.execution.engine.failures import exhausted
 from cratepy.execution.engine.float_keys import key_order
@@ -37,8 +38,10 @@ from cratepy.functions.comparison_keys import FLOAT_KINDS, canonicalize_nan, com
 from cratepy.functions.distinct import exact_count
 from cratepy.functions.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, value_of
+from cratepy.functions.growth import aggregate_growth_bytes
 from cratepy.functions.numeric_bounds import bounded_result
 from cratepy.functions.registry import aggregate_of, window_of
+from cratepy.functions.result_sizes import check_result
 from cratepy.functions.values import decimal_of, numeric_text, order_key
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, is_text
@@ -238,14 +241,15 @@ def _collected(expression: Aggregate, types: tuple[DataType, ...], text: Text, o
     def make() -> Callable[..., Any]:
         fast = None if constants is None else array_collector(expression.function, types, expression.type, constants)
         if fast is not None:
-            return _bounded(fast, arrow_type(expression.type), text)
+            return _with_growth_check(_bounded(fast, arrow_type(expression.type), text), expression.function, constants)
         compute = collector(expression.function, types, expression.type)
         if not is_told_apart:
             compute = _without_repetitions(compute, types)
         if constants is None:
             return _python_kernel(compute, lists, expression.type, text)
         given = [[constant] for constant in constants]
-        return _python_kernel(lambda values: compute(values, *given), lists, expression.type, text)
+        kernel = _python_kernel(lambda values: compute(values, *given), lists, expression.type, text)
+        return _with_growth_check(kernel, expression.function, constants)
 
     key = ("aggregate", expression.function, types, expression.type, repr(constants), is_told_apart)
     inputs = [pa.list_(pa.large_string()) if is_text(a.type) else arrow_type(array_of(a.type)) for a in collected]
@@ -285,6 +289,20 @@ def _accounted(argument: Expression, text: Text) -> str:
 
 def _is_constant(expression: Expression) -> bool:
     return not has_columns(expression) and not is_volatile(expression)
+
+
+def _with_growth_check(kernel: ArrayCollector, name: str, constants: tuple[Any, ...] | None) -> ArrayCollector:
+    """Check what the constants add to the result before the kernel runs: the separators of string_agg, for example."""
+
+    def checked(lists: Any) -> Any:
+        size = aggregate_growth_bytes(name, constants or (), groups=len(lists), values=len(lists.flatten()))
+        if len(lists) == 1:
+            check_result(name, size)
+        else:
+            check_batch(size)
+        return kernel(lists)
+
+    return checked
 
 
 def _bounded(fast: ArrayCollector, result: Any, text: Text) -> ArrayCollector:

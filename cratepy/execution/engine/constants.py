@@ -21,17 +21,18 @@ from cratepy.errors import (
     RowOverflow,
     ValueConversionError,
 )
-from cratepy.execution.engine.kernels import weight
 from cratepy.execution.engine.substitution import mapped
 from cratepy.functions.casts import convert
 from cratepy.functions.evaluate import NO_COLUMNS, children, has_columns, is_foldable, value_of
 from cratepy.functions.failing import TOTAL_FUNCTIONS
+from cratepy.functions.growth import value_bytes
+from cratepy.functions.result_sizes import row_bytes_max
 from cratepy.functions.texts_of_literals import literal_text, type_text
 from cratepy.model.arrow import is_text
 from cratepy.model.compile_budget import leave_event_loop, spend
 from cratepy.model.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan import StatementContext
-from cratepy.model.types import DataType
+from cratepy.model.types import DataType, innermost
 
 #: Folding needs no statement: what depends on one is not folded.
 _NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
@@ -48,9 +49,9 @@ def constant_values(expressions: Sequence[Expression], context: StatementContext
             found.append(expression.value)
         else:
             found.append(value_of(expression, NO_COLUMNS, context))
-            taken += weight(found[-1])
-            if taken > limits.RESULT_ROW_BYTES_MAX:
-                raise CircuitBreaking(f"Constants take more than the limit of {limits.RESULT_ROW_BYTES_MAX} bytes")
+            taken += value_bytes(found[-1])
+            if taken > row_bytes_max():
+                raise CircuitBreaking(f"Constants take more than the limit of {row_bytes_max()} bytes")
     return found
 
 
@@ -85,14 +86,18 @@ def _folded(expression: Expression, large: _LargeValues) -> Expression:
         return expression
     if isinstance(expression, Call) and expression.function not in _NOT_ENLARGING and _may_be_large(expression.type):
         leave_event_loop()
+    is_padded = isinstance(expression, Cast) and _pads_much(expression.type)
+    if is_padded:
+        leave_event_loop()
     try:
-        if isinstance(expression, Cast) and isinstance(expression.argument, Literal) and not expression.is_try:
+        is_plain_cast = isinstance(expression, Cast) and not expression.is_try and not is_padded
+        if is_plain_cast and isinstance(expression, Cast) and isinstance(expression.argument, Literal):
             return Literal(_cast_literal(expression, expression.argument), expression.type)
         known = mapped(expression, lambda part: large.pop(id(part), (part, None))[1]) if large else expression
         value = Literal(value_of(known, NO_COLUMNS, _NO_STATEMENT), expression.type)
     except CrateError as error:
         raise constant_error(error) from error
-    size_bytes = weight(value.value)
+    size_bytes = value_bytes(value.value)
     spend(4 + size_bytes // _BYTES_PER_STEP)
     if size_bytes <= limits.FOLDED_BYTES_MAX:
         return value
@@ -102,6 +107,11 @@ def _folded(expression: Expression, large: _LargeValues) -> Expression:
 
 def _may_be_large(data_type: DataType) -> bool:
     return data_type.kind in ("array", "numeric") or is_text(data_type)
+
+
+def _pads_much(data_type: DataType) -> bool:
+    leaf = innermost(data_type)
+    return leaf.kind in ("character", "bit") and (leaf.length or 0) > limits.FOLDED_BYTES_MAX
 
 
 def _tried(expression: Expression, large: _LargeValues) -> Expression:

@@ -11,7 +11,6 @@ import logging
 import re
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import (
     BadCopyFileFormat,
     CardinalityViolation,
@@ -23,7 +22,8 @@ from cratepy.errors import (
     RowOverflow,
     SQLParseError,
 )
-from cratepy.execution.engine.kernels import BatchTooLarge
+from cratepy.execution.engine.batch_sizes import BatchTooLarge
+from cratepy.functions.result_sizes import batch_bytes_max
 
 _log = logging.getLogger(__name__)
 
@@ -87,7 +87,7 @@ def translated(error: BaseException, *, noted: CrateError | None, job_id: str, m
     if is_batch_too_large(error):
         return CircuitBreaking(
             f"Allocating memory for job {job_id} failed: a function makes more than the limit of "
-            f"{limits.KERNEL_BATCH_BYTES_MAX} bytes of a few rows"
+            f"{batch_bytes_max()} bytes of a few rows, or more than the node has left of memory.limit"
         )
     if is_exhausted(error):
         _log.info("job %s: %s", job_id, text)

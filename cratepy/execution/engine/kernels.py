@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import CrateError, RowOverflow
-from cratepy.execution.batches import batch_bytes
+from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
+from cratepy.functions.growth import value_bytes
 from cratepy.functions.kernel_results import Partly, is_repeated, value_codes
+from cratepy.functions.result_sizes import batch_bytes_max
 from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.types import DataType, decimal_digits
@@ -72,20 +73,16 @@ class Stopped(Exception):
     """Raised inside the engine to end a fragment nobody wants any more."""
 
 
-class BatchTooLarge(Exception):
-    """What a function made of one batch of rows is more than the memory should hold at once."""
-
-
 def weighed(values: Iterable[Any], data_type: DataType) -> list[Any]:
     """The values of a batch, as long as they take less than their limit. Raises BatchTooLarge."""
     if data_type.kind != "array" and not is_text(data_type):
         return list(values)
     found: list[Any] = []
-    taken = 0
+    taken, taken_max = 0, batch_bytes_max()
     for value in values:
         found.append(value)
-        taken += weight(value)
-        if taken > limits.KERNEL_BATCH_BYTES_MAX:
+        taken += value_bytes(value)
+        if taken > taken_max:
             raise BatchTooLarge(f"{taken} bytes in {len(found)} rows")
     return found
 
@@ -182,10 +179,7 @@ def once_for_equal_rows(kernel: Callable[..., Any]) -> Callable[..., Any]:
         places = codes.indices.to_numpy()
         rows: np.ndarray = np.empty(len(codes.dictionary), np.int64)
         rows[places] = np.arange(len(places))
-        found = take(kernel(*(take(array, rows) for array in arrays)), places)
-        if (size := batch_bytes(pa.record_batch([found], ["found"]))) > limits.KERNEL_BATCH_BYTES_MAX:
-            raise BatchTooLarge(f"{size} bytes in {len(found)} rows")
-        return found
+        return take(kernel(*(take(array, rows) for array in arrays)), places)
 
     return shortened
 
@@ -226,10 +220,16 @@ def as_udf(
     notes: Notes,
     *,
     is_volatile: bool = False,
+    checks_sizes: bool = False,
 ) -> ScalarUDF:
-    """The kernel as a function of the engine; ``arguments`` and ``result`` are Arrow types."""
+    """The kernel as a function of the engine; ``arguments`` and ``result`` are Arrow types.
+
+    Every kernel gets the check of batch sizes here, except one that is such a check itself (``checks_sizes``).
+    """
     from datafusion import udf  # as late as the engine's session
 
+    if not checks_sizes:
+        kernel = with_batch_check(kernel, arguments, result)
     return udf(
         partial(notes.guarded, kernel), list(arguments), result, "volatile" if is_volatile else "immutable", name
     )

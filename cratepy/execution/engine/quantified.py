@@ -15,8 +15,10 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import CircuitBreaking
+from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.kernels import encoded
 from cratepy.functions.comparison_keys import FLOAT_KINDS, comparison_keys_of_array
+from cratepy.functions.growth import value_bytes
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type
 from cratepy.model.types import DataType
@@ -82,7 +84,7 @@ def differ(values: Sequence[Any]) -> bool:
 
 def repeated(values: list[Any], data_type: DataType) -> Callable[[Any], Any]:
     """A kernel that gives the array once for each row of its argument. Raises CircuitBreaking if that is too much."""
-    one = encoded([values], data_type)
+    one, size = encoded([values], data_type), value_bytes(values)
 
     def kernel(counter: Any) -> Any:
         if len(counter) * len(values) > _REPEATED_ITEMS_MAX:
@@ -90,6 +92,7 @@ def repeated(values: list[Any], data_type: DataType) -> Callable[[Any], Any]:
                 f"an array of {len(values)} elements for each of {len(counter)} rows is more than the limit of "
                 f"{_REPEATED_ITEMS_MAX} elements"
             )
+        check_batch(len(counter) * size)
         return one if len(counter) == 1 else pa.concat_arrays([one] * len(counter)).cast(arrow_type(data_type))
 
     return kernel

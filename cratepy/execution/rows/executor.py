@@ -15,11 +15,13 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.execution.batches import batch_of_rows
+from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.engine.constants import constant_values
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.kernels import BatchTooLarge, encoded, weighed
+from cratepy.execution.engine.kernels import encoded, weighed
 from cratepy.functions.evaluate import subexpressions, value_of
 from cratepy.functions.registry import declaration_of
+from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import from_arrow
@@ -99,8 +101,8 @@ def few_rows(
     if cost > values_max:
         return None
     try:
-        return _answer(relation, given, context)
-    except (_Declined, BatchTooLarge):
+        return call_on_event_loop(_answer, relation, given, context)
+    except (_Declined, BatchTooLarge, TooLargeForEventLoop):
         return None
 
 

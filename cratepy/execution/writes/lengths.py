@@ -15,6 +15,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import BadRequest, ConversionError, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.functions.casts import plain_text
+from cratepy.functions.result_sizes import check_result, reserve
 from cratepy.model import compute as pc
 from cratepy.model.schema import ColumnDefinition
 
@@ -40,7 +41,13 @@ def character_by_row(length: int | None) -> Callable[[Any], str]:
     """As :func:`text_by_row`, filled up with blanks."""
     characters = length or 1
     checked = text_by_row(characters)
-    return lambda value: checked(value).ljust(characters)
+
+    def padded(value: Any) -> str:
+        if characters > _SAFE_CHARACTERS:
+            raise ValueError  # The general path checks the size of the padded values.
+        return checked(value).ljust(characters)
+
+    return padded
 
 
 def is_limited(column: ColumnDefinition) -> bool:
@@ -113,6 +120,9 @@ def _varchar(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.
 
 
 def _character(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
+    if (size := length * (len(array) - array.null_count)) >= limits.LARGE_BATCH_BYTES:
+        check_result(f"padding to character({length})", length)
+        reserve(f"padding to character({length})", size)
     values = array.to_pylist()
     for row, value in enumerate(values):
         if value is None:

@@ -1,0 +1,90 @@
+"""Applies the size limits of :mod:`cratepy.functions.result_sizes` to whole batches inside the engine.
+
+A text column is an array of views, and many views may refer to the same bytes: a constant, or one side of a join.
+Such a batch is small until a function copies it, so sizes here count the bytes that each row refers to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import CircuitBreaking
+from cratepy.execution.batches import array_bytes
+from cratepy.functions.result_sizes import batch_bytes_max, check_result, reserve
+
+
+class BatchTooLarge(Exception):
+    """A function would make too much of one batch. The engine starts the fragment again with shorter batches."""
+
+
+def check_batch(size: int, *, allowed_bytes: int = 0) -> None:
+    """Raise BatchTooLarge if a function may not make ``size`` bytes of one batch; ``allowed_bytes`` raises the limit."""
+    if size > max(batch_bytes_max(), allowed_bytes):
+        raise BatchTooLarge(f"{size} bytes")
+    if size >= limits.LARGE_BATCH_BYTES:
+        try:
+            reserve("a batch of rows", size)
+        except CircuitBreaking as error:
+            raise BatchTooLarge(error.message) from error
+
+
+def with_batch_check(kernel: Callable[..., Any], arguments: Sequence[Any], result: Any) -> Callable[..., Any]:
+    """Wrap a kernel so that it gets large arguments in slices, and so that its result is checked.
+
+    ``arguments`` and ``result`` are Arrow types. A slice is small enough that a kernel can copy it several times.
+    """
+    measured = [place for place, arrow_type in enumerate(arguments) if _has_variable_size(arrow_type)]
+    has_large_result = _has_variable_size(result)
+    if not measured and not has_large_result:
+        return kernel
+
+    def checked(*arrays: pa.Array) -> Any:
+        pieces, size = [], 0
+        for piece in _slice_arguments(arrays, measured):
+            pieces.append(kernel(*piece))
+            if has_large_result:
+                size += array_bytes(pieces[-1])
+                if size >= limits.LARGE_BATCH_BYTES:
+                    check_batch(size, allowed_bytes=_gathered_bytes(arrays))
+        return pieces[0] if len(pieces) == 1 else pa.concat_arrays(pieces)
+
+    return checked
+
+
+def make_operand_check(name: str, *, operands: int, constant_bytes: int) -> Callable[[pa.Array], pa.Array]:
+    """Return a kernel that passes on an argument of the engine's own function, if the function may copy it.
+
+    The function has ``operands`` such arguments, and constants of ``constant_bytes`` beside them. Each check sees one
+    argument only, and takes the others to be as large.
+    """
+
+    def check(texts: pa.Array) -> pa.Array:
+        size = operands * array_bytes(texts) + constant_bytes * len(texts)
+        if len(texts) == 1 and size > batch_bytes_max():
+            check_result(name, size)  # Shorter batches would not help.
+        check_batch(size)
+        return texts
+
+    return check
+
+
+def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Iterator[Sequence[pa.Array]]:
+    rows, size = len(arrays[0]), sum(array_bytes(arrays[place]) for place in measured)
+    if rows > 1 and size > batch_bytes_max() // limits.KERNEL_ARGUMENT_COPIES:
+        for start, count in ((0, rows // 2), (rows // 2, rows - rows // 2)):
+            yield from _slice_arguments([array.slice(start, count) for array in arrays], measured)
+    else:
+        yield arrays
+
+
+def _gathered_bytes(arrays: Sequence[pa.Array]) -> int:
+    """An aggregate may return the lists that the engine's pool has already admitted; views make texts larger."""
+    return 2 * max((array.get_total_buffer_size() for array in arrays if pa.types.is_list(array.type)), default=0)
+
+
+def _has_variable_size(arrow_type: Any) -> bool:
+    return bool(pa.types.is_string_view(arrow_type) or pa.types.is_list(arrow_type))

@@ -1,0 +1,180 @@
+"""Checks the size of every result of a function or a cast against the node's memory.
+
+All implementations of a function call this module: row functions through :func:`with_size_check`, casts through
+:func:`check_result`, and Arrow kernels and the engine's own functions through ``execution.engine.batch_sizes``.
+There are two checks:
+
+* One value may not be larger than :func:`value_bytes_max`. :mod:`cratepy.functions.growth` predicts the size before
+  the value is allocated.
+* Many large values together, of one statement or of several, may not fill the node. :func:`reserve` compares the
+  memory that the process really uses with ``memory.limit``, so no caller has to report when a value is freed.
+
+Values below ``limits.LARGE_VALUE_BYTES`` pass both checks with one comparison.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, Final, TypeVar, TypeVarTuple
+
+from cratepy import limits, machine
+from cratepy.errors import CircuitBreaking, StatementTooComplex
+from cratepy.functions import growth
+from cratepy.functions.growth import has_variable_size, value_bytes
+from cratepy.model.types import DataType
+
+_Result = TypeVar("_Result")
+_Arguments = TypeVarTuple("_Arguments")
+#: Parsing takes up to a hundred times the bytes of an input, so a smaller one fits a fifth of the memory.
+_UNCOUNTED_INPUT_FRACTION: Final = 512
+
+
+class TooLargeForEventLoop(Exception):
+    """A computation under :func:`call_on_event_loop` met large values. The caller repeats it on a worker thread."""
+
+
+class _NodeMemory:
+    """The memory limit of the process, and the bytes that were reserved since its real use was last measured."""
+
+    __slots__ = ("limit_bytes", "unmeasured_bytes")
+
+    def __init__(self) -> None:
+        self.limit_bytes = 0
+        self.unmeasured_bytes = 0
+
+
+#: Memory belongs to the process, not to a statement. A limit of 0 means that no node has set one.
+NODE_MEMORY: Final = _NodeMemory()
+#: Holds the bytes that the computation on the event loop may still process; None outside of such a computation.
+_inline_budget: Final[ContextVar[list[int] | None]] = ContextVar("inline_budget", default=None)
+
+
+def value_bytes_max() -> int:
+    """Return the size of the largest value that a function may make."""
+    return share_of_memory(limits.VALUE_MEMORY_FRACTION, limits.VALUE_BYTES_MAX)
+
+
+def batch_bytes_max() -> int:
+    """Return the bytes that one function may make of one batch of rows."""
+    return share_of_memory(limits.KERNEL_BATCH_MEMORY_FRACTION, limits.KERNEL_BATCH_BYTES_MAX)
+
+
+def row_bytes_max() -> int:
+    """Return the bytes that the computed constants of a statement may take together."""
+    return share_of_memory(limits.KERNEL_BATCH_MEMORY_FRACTION, limits.RESULT_ROW_BYTES_MAX)
+
+
+def share_of_memory(fraction: int, bytes_max: int) -> int:
+    """Return one ``fraction``-th of the node's memory, but at most ``bytes_max``."""
+    return min(NODE_MEMORY.limit_bytes // fraction, bytes_max) if NODE_MEMORY.limit_bytes else bytes_max
+
+
+def with_size_check(
+    name: str, compute: Callable[..., Any], arguments: tuple[DataType, ...], result: DataType
+) -> Callable[..., Any]:
+    """Wrap a row function so that it refuses results that are too large, and values that are nested too deeply.
+
+    A function that :mod:`growth` does not list is taken to make about as much as its arguments hold together.
+    """
+    parses_json = growth.parses_json(name, arguments)
+    predict_work = growth.WORK.get(name)
+    if not (parses_json or predict_work) and (name in growth.SELECTING or not has_variable_size(result)):
+        return compute
+    predict = growth.PREDICTIONS.get(name)
+    large_bytes = limits.LARGE_VALUE_BYTES
+    is_shrinking = name in growth.SELECTING or not has_variable_size(result)
+
+    def checked(*values: Any) -> Any:
+        given = largest = 0
+        for value in values:
+            size = len(value) if type(value) is str and value.isascii() else value_bytes(value)
+            given += size
+            if size > largest:
+                largest = size
+        expected = 0 if is_shrinking else given if predict is None else predict(*values)
+        if expected >= large_bytes or given >= large_bytes:
+            work = sum(map(growth.parsed_bytes, values)) if parses_json else 0
+            work += predict_work(*values) if predict_work else 0
+            check_result(name, expected, largest_argument=largest, work_bytes=work)
+        try:
+            made = compute(*values)
+        except RecursionError:
+            raise nested_too_deeply(name) from None
+        # Quoting and escaping multiply the size by a small factor, which is not predicted but must not add up.
+        if given >= large_bytes and not is_shrinking and (size := value_bytes(made)) > expected:
+            check_result(name, size, largest_argument=largest)
+        return made
+
+    return checked
+
+
+def check_result(
+    name: str, size: int, *, largest_argument: int = 0, work_bytes: int = 0, reserved_bytes: int = 0
+) -> None:
+    """Raise CircuitBreaking if a function may not make a value of ``size`` bytes, using ``work_bytes`` to make it.
+
+    A result that is no larger than an argument is always allowed, so that a stored value can be processed.
+    ``reserved_bytes`` is the part of a growing result that an earlier call has covered.
+    """
+    if size + work_bytes < limits.LARGE_VALUE_BYTES:
+        return
+    if size > max(value_bytes_max(), largest_argument):
+        raise CircuitBreaking(
+            f"The result of {name} would take {size} bytes, more than the limit of {value_bytes_max()} bytes "
+            "for one value"
+        )
+    reserve(name, size - reserved_bytes, work_bytes=work_bytes)
+
+
+def reserve_for_parsing(name: str, text: bytes, separators: bytes) -> None:
+    """Raise CircuitBreaking if the node has no room to parse a long input, whose values follow the ``separators``.
+
+    A few compressed kilobytes can be a line of millions of values, and each value becomes a Python object.
+    """
+    # Counting the values of an input that is small beside the node's memory would only slow bulk writes down.
+    if len(text) >= max(limits.LARGE_BATCH_BYTES, NODE_MEMORY.limit_bytes // _UNCOUNTED_INPUT_FRACTION):
+        reserve(name, 0, work_bytes=growth.parsed_input_bytes(text, separators))
+
+
+def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
+    """Raise CircuitBreaking if the node has no room for results of ``size`` bytes and for the work of making them.
+
+    Raises TooLargeForEventLoop under :func:`call_on_event_loop`.
+    """
+    if (budget := _inline_budget.get()) is not None:
+        budget[0] -= size + work_bytes
+        if budget[0] < 0:
+            raise TooLargeForEventLoop
+    needed = limits.RESULT_COPIES * size + work_bytes
+    # Threads may lose each other's additions. That only delays the next measurement a little.
+    NODE_MEMORY.unmeasured_bytes += needed
+    if not NODE_MEMORY.limit_bytes or NODE_MEMORY.unmeasured_bytes < limits.MEMORY_MEASURE_BYTES:
+        return
+    NODE_MEMORY.unmeasured_bytes = 0
+    used, allowed = machine.private_memory_bytes(), int(NODE_MEMORY.limit_bytes * limits.LARGE_VALUES_MEMORY_SHARE)
+    if used + needed > allowed:
+        raise CircuitBreaking(
+            f"Allocating {needed} bytes for {name} failed: the node uses {used} bytes, and large values may fill it "
+            f"up to the limit of {allowed} bytes (see the setting memory.limit)"
+        )
+
+
+def call_on_event_loop(compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments) -> _Result:
+    """Call ``compute``, but raise TooLargeForEventLoop before its functions process more than a few megabytes."""
+    token = _inline_budget.set([limits.INLINE_VALUE_BYTES])
+    try:
+        return compute(*arguments)
+    finally:
+        _inline_budget.reset(token)
+
+
+def require_worker_thread() -> None:
+    """Raise TooLargeForEventLoop under :func:`call_on_event_loop`. For work that takes long without much memory."""
+    if _inline_budget.get() is not None:
+        raise TooLargeForEventLoop
+
+
+def nested_too_deeply(name: str) -> StatementTooComplex:
+    """Return the error for a value whose nesting has exhausted Python's stack."""
+    return StatementTooComplex(f"A value is nested too deeply for {name}")
