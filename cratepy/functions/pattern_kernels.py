@@ -17,6 +17,7 @@ import regex
 
 from cratepy import limits
 from cratepy.functions.kernel_results import Partly, flags, only_value, plain_texts, text
+from cratepy.functions.pattern_sizes import compile_bounded
 from cratepy.functions.text_kernels import stays_small
 from cratepy.model import compute as pc
 from cratepy.records import dataclass
@@ -80,8 +81,8 @@ def _for_re2(pattern: str | None, *, ignores_case: bool = False) -> _Pattern | N
     try:
         # RE2 first: it refuses at once what would repeat a million times.
         _, may_be_empty = (pc.match_substring_regex(pa.array([""]), one)[0].as_py() for one in (source, unbounded))
-        groups = regex.compile(pattern, cache_pattern=False).groups
-    except (pa.ArrowInvalid, regex.error, RecursionError):
+        groups = compile_bounded(pattern)[0].groups
+    except (pa.ArrowInvalid, regex.error):
         return None
     odd = r"\n" if "$" in bare or "m" in letters else ""
     odd += _BEYOND_ASCII if escapes & set("dDwWsSbB") else _ODD_CASES if "i" in letters or "(?i:" in bare else ""

@@ -5,7 +5,8 @@ match the whole text, as in CrateDB), and ``op_any_like op_any_ilike op_any_not_
 ``op_all_`` forms over an array of patterns. NOT forms of the binary operators are ``op_not`` of them.
 
 Backtracking may take exponential time, so a match has a limit (``limits.REGEX_S``), lets other threads run when it is
-not done at once, and is never computed while a statement is compiled (``is_costly``). LIKE takes linear time.
+not done at once, and is never computed while a statement is compiled (``is_costly``). LIKE takes
+the length of the text times the length of the pattern at most, and has the same limit if that is much.
 
 Source: CrateDB's LikeOperators, RegexpMatchOperator, regexp functions (Java regular expressions; the ``regex`` package's
 differ in ``\\Q…\\E``, which is refused as an invalid pattern here).
@@ -23,8 +24,11 @@ import regex
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
+from cratepy.functions.growth import check_text_length
 from cratepy.functions.operators import all_of, any_of
 from cratepy.functions.pattern_kernels import counted_matches, matched_one, matching, replaced_matches
+from cratepy.functions.pattern_sizes import ITEM_BYTES, PatternCache, compile_bounded
+from cratepy.functions.result_sizes import check_result, require_worker_thread
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.timed_matches import match_within
 from cratepy.model.expressions import Call, Column, Literal
@@ -34,15 +38,28 @@ _PATTERNS_CACHED: Final = 512
 _LIKE_TESTS_MAX: Final = 64
 _QUANTIFIED_LIKE: Final = re.compile("op_(?:any|all)_(not_)?(i?like)")
 _REPLACEMENT_CACHED_CHARS: Final = 1_024
+#: Steps of LIKE that may run without a time limit while they hold the interpreter's lock: some ten milliseconds.
+_LIKE_STEPS_MAX: Final = 4_000_000
+#: What a match object takes, and what the matcher remembers for each repetition of a group.
+_MATCH_BYTES: Final = 400
+_REPETITION_BYTES: Final = 200
+_REPEATED_GROUP: Final = re.compile(r"\)[\s*+{]")
+_COUNTED_MATCHES: Final = 4_096
+
+_like_patterns: Final[PatternCache[re.Pattern[str]]] = PatternCache()
+_expressions: Final[PatternCache[regex.Pattern[str]]] = PatternCache()
 
 
-@functools.lru_cache(maxsize=_PATTERNS_CACHED)
 def like_pattern(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern[str]:
     """LIKE as a compiled expression. Raises SQLParseError for a pattern that ends in its escape character."""
+    key = (pattern, escape, ignores_case)
+    if (known := _like_patterns.get(key)) is not None:
+        return known
     if len(escape) > 1:
         raise SQLParseError("ESCAPE must be a single character")
     _check_length("Pattern", pattern, limits.LIKE_PATTERN_CHARS_MAX)
-    runs = [""]  # of what stands between two %
+    check_result("a pattern of LIKE", 0, work_bytes=ITEM_BYTES * len(pattern))
+    runs: list[list[str]] = [[]]  # of what stands between two %
     position = 0
     while position < len(pattern):
         character = pattern[position]
@@ -50,22 +67,30 @@ def like_pattern(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern
             position += 1
             if position == len(pattern):
                 raise SQLParseError(f"pattern '{pattern}' must not end with escape character '{escape}'")
-            runs[-1] += re.escape(pattern[position])
+            runs[-1].append(re.escape(pattern[position]))
         elif character == "%":
-            runs.append("")
+            runs.append([])
         else:
-            runs[-1] += "." if character == "_" else re.escape(character)
+            runs[-1].append("." if character == "_" else re.escape(character))
         position += 1
-    first, *rest = runs
+    first, *rest = map("".join, runs)
     if rest:
         # The first place where a run fits is as good as any later one, so it need not be tried again.
         first += "".join([f"(?>.*?{run})" for run in rest[:-1] if run]) + f".*{rest[-1]}"
-    return re.compile(first, re.DOTALL | (re.IGNORECASE if ignores_case else 0))
+    expression = re.compile(first, re.DOTALL | (re.IGNORECASE if ignores_case else 0))
+    if len(pattern) > limits.LARGE_VALUE_BYTES:
+        re.purge()  # The module would keep 512 patterns, whatever their size.
+    return _like_patterns.add(key, expression, len(pattern))
 
 
 def _like(ignores_case: bool) -> Callable[..., bool]:
     def like(text: str, pattern: str, escape: str = "\\") -> bool:
-        return like_pattern(pattern, escape, ignores_case=ignores_case).fullmatch(text) is not None
+        expression = like_pattern(pattern, escape, ignores_case=ignores_case)
+        if len(text) * len(pattern) <= _LIKE_STEPS_MAX or "%" not in pattern[:-1]:
+            return expression.fullmatch(text) is not None
+        require_worker_thread()
+        timed = _compile(expression.pattern, "si" if ignores_case else "s")
+        return _limited(lambda s, c: timed.fullmatch(text, timeout=s, concurrent=c) is not None, pattern, text)
 
     return like
 
@@ -81,10 +106,15 @@ _JAVA_FLAGS: Final = {
 }
 
 
-@functools.lru_cache(maxsize=_PATTERNS_CACHED)
 def compiled(pattern: str, flags: str = "") -> regex.Pattern[str]:
     """A regular expression with flags as letters; ``g`` means all matches and is read elsewhere."""
     _check_length("Regular expression", pattern, limits.REGEX_PATTERN_CHARS_MAX)
+    return _compile(pattern, flags)
+
+
+def _compile(pattern: str, flags: str) -> regex.Pattern[str]:
+    if (known := _expressions.get((pattern, flags))) is not None:
+        return known
     options = 0
     for letter in flags:
         if letter == "g":
@@ -93,8 +123,8 @@ def compiled(pattern: str, flags: str = "") -> regex.Pattern[str]:
             raise SQLParseError(f"The regular expression flag is unknown: {letter}")
         options |= _JAVA_FLAGS[letter]
     try:
-        return regex.compile(pattern, options, cache_pattern=False)
-    except (regex.error, RecursionError) as error:
+        return _expressions.add((pattern, flags), *compile_bounded(pattern, options))
+    except regex.error as error:
         raise SQLParseError(f"Invalid regular expression '{pattern}': {error}") from error
 
 
@@ -109,8 +139,12 @@ _T = TypeVar("_T")
 def _limited(match: Callable[[float, bool], _T], pattern: str, text: str) -> _T:
     """What ``match(seconds, is_concurrent)`` gives. Raises SQLParseError if it takes too long."""
     seconds = limits.REGEX_S + limits.REGEX_CHARACTER_S * len(text)
+    if len(text) >= limits.LARGE_VALUE_BYTES and _REPEATED_GROUP.search(pattern):
+        check_result("a regular expression", 0, work_bytes=_REPETITION_BYTES * len(text))
     try:
         return match_within(seconds, match, text)
+    except MemoryError as error:
+        raise SQLParseError(f"Regular expression '{pattern}' needs too much memory") from error
     except TimeoutError as error:
         raise SQLParseError(
             f"Regular expression '{pattern}' took longer than {seconds:.2f} s for a text of {len(text)} characters"
@@ -125,11 +159,17 @@ def _fits(pattern: str, flags: str, text: str) -> bool:
 def _found(pattern: str, flags: str, text: str, start: int = 0, *, count: int | None = None) -> list[regex.Match[str]]:
     """The first ``count`` matches in order; None: all."""
     expression = compiled(pattern, flags)
-    return _limited(
-        lambda s, c: list(itertools.islice(expression.finditer(text, start, timeout=s, concurrent=c), count)),
-        pattern,
-        text,
-    )
+
+    def find(seconds: float, is_concurrent: bool) -> list[regex.Match[str]]:
+        matches = itertools.islice(expression.finditer(text, start, timeout=seconds, concurrent=is_concurrent), count)
+        found = list(itertools.islice(matches, _COUNTED_MATCHES))
+        while more := list(itertools.islice(matches, _COUNTED_MATCHES)):
+            work = len(more) * (_MATCH_BYTES + 64 * expression.groups)
+            check_result("the matches of a regular expression", 0, work_bytes=work)
+            found += more
+        return found
+
+    return _limited(find, pattern, text)
 
 
 #: A repeated group that repeats something itself: Python's matcher may need exponential time, RE2 never does.
@@ -197,19 +237,23 @@ def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> st
     """The text with the first match replaced, with flag ``g`` all. Raises SQLParseError."""
     expression = compiled(pattern, flags)
     parts: tuple[str | tuple[int | str], ...] | None = None
-    taken = 0
+    taken = checked = replaced = 0
 
     def expanded(match: regex.Match[str]) -> str:
-        nonlocal parts, taken
+        nonlocal parts, taken, checked, replaced
         if parts is None:  # a wrong one is an error only if something is replaced
             parts = _replacement(expression, written)
-        made = "".join(part if isinstance(part, str) else match.group(part[0]) or "" for part in parts)
-        taken += len(made)
-        if taken > limits.TEXT_RESULT_CHARS_MAX:
-            raise SQLParseError(
-                f"result of regexp_replace exceeds the limit of {limits.TEXT_RESULT_CHARS_MAX} characters"
-            )
-        return made
+        taken += sum(
+            len(part) if isinstance(part, str) else match.end(part[0]) - match.start(part[0]) for part in parts
+        )
+        replaced += 1
+        if replaced % _COUNTED_MATCHES == 0:
+            check_result("regexp_replace", 0, work_bytes=_COUNTED_MATCHES * _MATCH_BYTES)
+        if taken > checked + limits.LARGE_VALUE_BYTES:
+            check_text_length("regexp_replace", taken)
+            check_result("regexp_replace", taken, largest_argument=len(text), reserved_bytes=checked)
+            checked = taken
+        return "".join(part if isinstance(part, str) else match.group(part[0]) or "" for part in parts)
 
     count = 0 if "g" in flags else 1
     return _limited(lambda s, c: expression.sub(expanded, text, count, timeout=s, concurrent=c), pattern, text)
@@ -240,6 +284,9 @@ def _regexp_instr(
 def regexp_matches(text: str, pattern: str, flags: str = "") -> list[list[str | None]]:
     """Rows of the table function: the groups of each match, or the whole match if the pattern has no groups."""
     found = _found(pattern, flags, text, count=None if "g" in flags else 1)
+    # Groups inside of look-arounds may overlap, so the rows can hold far more than the text.
+    size = sum(end - start for match in found for start, end in match.regs[bool(match.re.groups) :])
+    check_result("regexp_matches", size, largest_argument=len(text))
     return [list(match.groups()) or [match.group()] for match in found]
 
 

@@ -23,6 +23,7 @@ import regex
 from cratepy import limits
 from cratepy.clock import SystemClock
 from cratepy.errors import BadRequest
+from cratepy.functions.pattern_sizes import compile_bounded
 from cratepy.functions.timed_matches import match_within
 
 #: What calling an expression may take beside its text.
@@ -97,8 +98,8 @@ class Expression:
                 raise BadRequest(f"Unknown regex flag [{flag}]")
             value |= int(_FLAGS.get(flag, 0))
         try:
-            self._pattern = regex.compile(pattern, value, cache_pattern=False)
-        except (regex.error, OverflowError, RecursionError) as error:
+            self._pattern = compile_bounded(pattern, value)[0]
+        except regex.error as error:
             raise BadRequest(f"pattern {pattern!r} is no regular expression: {error}") from None
         self.pattern = pattern
         self.groups: int = self._pattern.groups

@@ -1,0 +1,79 @@
+"""Compiles the regular expressions of users in bounded memory.
+
+The ``regex`` package writes out the minimum number of repetitions of everything that is repeated, so the 24 characters
+of ``((a{1000}){1000}){1000}`` become a billion nodes, and so do thirty nested ``(…)+``. The size is counted first, on
+the package's own parse tree: a second parser could disagree with it about comments, classes and flags.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from typing import Any, Final, Generic, TypeVar
+
+import regex
+from regex import _regex_core  # type: ignore[attr-defined]
+
+from cratepy import limits
+from cratepy.functions.result_sizes import check_result
+
+_Pattern = TypeVar("_Pattern")
+#: What compiling takes for one item of a pattern.
+ITEM_BYTES: Final = 400
+
+
+class PatternCache(Generic[_Pattern]):
+    """Keeps compiled patterns until they have too many items together, and then starts again."""
+
+    def __init__(self) -> None:
+        self._patterns: dict[Hashable, _Pattern] = {}
+        self._items = 0
+        self.get: Callable[[Hashable], _Pattern | None] = self._patterns.get
+
+    def add(self, key: Hashable, pattern: _Pattern, items: int) -> _Pattern:
+        """Keep the pattern and return it."""
+        if self._items > limits.PATTERN_CACHE_ITEMS_MAX:
+            self._patterns.clear()
+            self._items = 0
+        self._patterns[key] = pattern
+        self._items += items + 16
+        return pattern
+
+
+def compile_bounded(pattern: str, options: int = 0) -> tuple[regex.Pattern[str], int]:
+    """Return the compiled pattern and the number of its items. Raises ``regex.error``, also if it is too large."""
+    try:
+        items = _count_items(_parse(pattern, options)) if "{" in pattern or "+" in pattern else len(pattern)
+        if items > max(limits.REGEX_EXPANDED_ITEMS_MAX, 2 * len(pattern)):
+            raise regex.error(f"its repetitions expand to more than {limits.REGEX_EXPANDED_ITEMS_MAX} items")
+        check_result("a regular expression", 0, work_bytes=items * ITEM_BYTES)
+        return regex.compile(pattern, options, cache_pattern=False), items
+    except RecursionError:
+        raise regex.error("it is nested too deeply") from None
+    except (ValueError, OverflowError, KeyError) as error:  # For example, flags that exclude each other.
+        raise regex.error(str(error)) from None
+
+
+def _parse(pattern: str, options: int) -> Any:
+    """Parse as ``regex.compile`` does: a flag that holds for the whole pattern makes it start again."""
+    while True:
+        source = _regex_core.Source(pattern)
+        info = _regex_core.Info(options, source.char_type, {})
+        info.guess_encoding = regex.UNICODE
+        source.ignore_space = bool(info.flags & regex.VERBOSE)
+        if hasattr(source, "use_unicode_space"):
+            source.use_unicode_space(bool(info.flags & regex.VERSION1))
+        try:
+            return _regex_core._parse_pattern(source, info)
+        except _regex_core._UnscopedFlagSet:
+            options = info.global_flags
+
+
+def _count_items(node: Any) -> int:
+    if isinstance(node, list | tuple):
+        return sum(map(_count_items, node))
+    if not isinstance(node, _regex_core.RegexBase):
+        return 0
+    inner = sum(_count_items(child) for name, child in vars(node).items() if name != "_key")
+    if isinstance(node, _regex_core.GreedyRepeat):
+        return 1 + inner * (int(node.min_count) + 1)
+    return inner + (not isinstance(node, _regex_core.Sequence))
