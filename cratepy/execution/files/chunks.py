@@ -31,14 +31,17 @@ from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.files.parquet_rows import may_match
 from cratepy.execution.files.records import behind_lines, csv_cut, last_line_end, misquoted_end
 from cratepy.execution.files.sources import SourceFile
+from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 
 _GZIP: Final = b"\x1f\x8b"
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"
 _GZIP_WINDOW: Final = zlib.MAX_WBITS | 16
-#: Inflated at once; they become a thousand times as much at most.
+#: Compressed bytes that are read at once.
 _PACKED_BYTES: Final = 64 * 1024
+#: If the text that is in no chunk yet is as long as so many chunks, it begins with one very long record.
+_LONG_LINE_CHUNKS: Final = 3
 #: What other files begin with, and what to do with them.
 _OTHERS: Final = (
     (b"PK\x03\x04", "a ZIP archive or an Excel workbook; unpack it, or save the sheet as CSV"),
@@ -162,6 +165,8 @@ def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
     try:
         for piece in _gathered(as_utf8(chain((first,), packed), encoding)):
             text.rest += piece
+            if len(text.rest) > min(_LONG_LINE_CHUNKS * limits.COPY_CHUNK_BYTES, limits.COPY_LINE_BYTES_MAX):
+                text.check_long_line()
             yield from cut()
     except _BreaksOff as error:
         text.is_cut = True
@@ -196,6 +201,14 @@ class _Text:
     is_one_document: bool = False
     has_given: bool = False
 
+    def check_long_line(self) -> None:
+        """Raise BadCopyFileFormat if the first line never ends, and CircuitBreaking if the node cannot parse it."""
+        is_too_long = len(self.rest) > limits.COPY_LINE_BYTES_MAX and not self.is_one_document
+        if is_too_long and not last_line_end(self.rest):
+            raise BadCopyFileFormat(f"a line is longer than {limits.COPY_LINE_BYTES_MAX} bytes")
+        delimiter = self.header.delimiter if self.header is not None else self.delimiter or ","
+        reserve_for_parsing(f"line {self.line} of the file", self.rest, f'{delimiter},[{{"'.encode())
+
     def line_chunks(self) -> Iterator[Chunk]:
         """Chunks that end at a line end."""
         self.is_one_document = self.is_one_document or (self.line == 1 and bool(_NO_JSON_LINES.match(self.rest)))
@@ -205,8 +218,6 @@ class _Text:
         end = last_line_end(self.rest)
         if end:
             yield self._take(end)
-        elif len(self.rest) > limits.COPY_LINE_BYTES_MAX:
-            raise BadCopyFileFormat(f"a line is longer than {limits.COPY_LINE_BYTES_MAX} bytes")
 
     def _document_chunks(self) -> Iterator[Chunk]:
         """Objects that go over several lines, each put into the line in which it begins."""
@@ -327,7 +338,12 @@ def _inflated(raw: IO[bytes]) -> Iterator[bytes]:
                 continue
             inflater = zlib.decompressobj(wbits=_GZIP_WINDOW)
         try:
-            yield inflater.decompress(packed)
+            # A few kilobytes can inflate to a thousand times as much, so the output is taken in pieces.
+            while piece := inflater.decompress(packed, limits.COPY_CHUNK_BYTES):
+                yield piece
+                if inflater.eof:
+                    break
+                packed = inflater.unconsumed_tail
         except zlib.error as error:
             raise BadCopyFileFormat(f"the file is damaged ({error})") from error
     if not inflater.eof:

@@ -13,6 +13,7 @@ from collections.abc import Collection, Sequence
 from itertools import islice
 from typing import Final
 
+from cratepy import limits
 from cratepy.errors import BadCopyFileFormat
 from cratepy.execution.files.encodings import Encoding, as_text, is_readable, line_ends, unreadable
 from cratepy.execution.files.records import Record, behind_lines, has_no_value, last_line_end, records
@@ -25,6 +26,8 @@ _SAID: Final = re.compile('"?sep=([ !#-~\t])"?(?=[\r\n]|\\Z)')
 #: Bytes in which the header is looked for, unless it is longer; and records below it that are looked at.
 HEADER_BYTES: Final = 64 * 1024
 _RECORDS_BELOW: Final = 10
+#: The longest header: the longest name for each column that a file may have.
+_LONG_HEADER_BYTES: Final = limits.FILE_COLUMNS_MAX * (limits.IDENTIFIER_BYTES_MAX + 3)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +50,10 @@ def read_header(
 
     Without ``delimiter`` the file shows it.
     """
-    text = as_text(data[: last_line_end(data, HEADER_BYTES) or len(data)])
+    end = last_line_end(data, HEADER_BYTES) or last_line_end(data, _LONG_HEADER_BYTES)
+    if not end and has_header and len(data) > _LONG_HEADER_BYTES:
+        raise BadCopyFileFormat(f"line {first_line}, the header, is longer than {_LONG_HEADER_BYTES} bytes")
+    text = as_text(data[: end or _LONG_HEADER_BYTES])
     said = _SAID.match(text)
     above = 0 if said is None else 1
     text = text if said is None else text[said.end() :].removeprefix("\r").removeprefix("\n")
@@ -71,12 +77,16 @@ def read_header(
 
 def _names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
     names = tuple(name.strip() for name in record.cells)
-    for place, name in enumerate(names):
-        if name and name in names[:place]:
+    seen: set[str] = set()
+    for name in filter(None, names):
+        if name in seen:
             raise BadCopyFileFormat(f"line {record.line}, the header, has the name '{name}' twice")
+        seen.add(name)
     if below and has_no_value(below[0].cells[len(names) :]):
         # The rows end in a delimiter, the header does not.
         names += ("",) * (len(below[0].cells) - len(names))
+    if len(names) > HEADER_BYTES or len(seen) > limits.FILE_COLUMNS_MAX:
+        raise BadCopyFileFormat(f"line {record.line}, the header, has more than {limits.FILE_COLUMNS_MAX} columns")
     return names
 
 

@@ -16,6 +16,7 @@ import orjson
 
 from cratepy import limits
 from cratepy.errors import RequestError, SQLParseError
+from cratepy.functions.result_sizes import nested_too_deeply, reserve_for_parsing
 from cratepy.model.types import (
     BIGINT,
     BOOLEAN,
@@ -55,12 +56,15 @@ def parse_body(body: bytes) -> SqlRequest:
     """The request in a body."""
     if not body.strip():
         raise SQLParseError("Missing request body")
+    reserve_for_parsing("the body of the request", body, b",[{")
     try:
         parsed = json_numbers.loads(body.removeprefix(b"\xef\xbb\xbf"))
     except orjson.JSONDecodeError as error:
         # JSON that looks well and cannot be read is told why; the rest is as obvious as in CrateDB's words.
         is_told = any(word in error.msg for word in _HIDDEN_REASONS)
         raise SQLParseError(f"{_unreadable(body)} ({error})" if is_told else _unreadable(body)) from error
+    except RecursionError:
+        raise nested_too_deeply("the body of a request") from None
     if not isinstance(parsed, dict) or "stmt" not in parsed:
         raise RequestError("Field [stmt] is missing")
     if not parsed.keys() <= _KEYS:

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 
 from cratepy import limits
 from cratepy.errors import BadCopyData
+from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.model.copy_format import CopyFormat
 
 Row = list[bytes | None]
@@ -70,6 +71,8 @@ class _LineInput:
             except UnicodeDecodeError as error:
                 raise BadCopyData(f"the data is not {self._format.encoding}: {error.reason}") from error
         data = self._rest + data
+        if len(data) > 2 * limits.COPY_STREAM_BYTES and b"\n" in data:
+            reserve_for_parsing("a row of COPY", data, self._delimiter + b"\n")
         lines = data.split(b"\n")
         self._rest = lines.pop()
         if len(self._rest) > limits.COPY_STREAM_ROW_BYTES_MAX:
@@ -81,6 +84,7 @@ class _LineInput:
         return [[None if value == null else value for value in row] if null in row else [*row] for row in rows]
 
     def end(self) -> list[Row]:
+        reserve_for_parsing("a row of COPY", self._rest, self._delimiter)
         rows = self._rows([self._rest]) if self._rest else []
         if self._begun:
             raise BadCopyData("unterminated CSV quoted field" if self._is_csv else "the data ends within a value")
@@ -115,12 +119,13 @@ class _LineInput:
         if not goes_on and not self._begun:
             return line
         self._begun.append(line)
-        self._begun_bytes += len(line)
+        self._begun_bytes += len(line) + 1
         if self._begun_bytes > limits.COPY_STREAM_ROW_BYTES_MAX:
             raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
         if goes_on:
             return None
         whole = b"\n".join(self._begun)
+        reserve_for_parsing("a row of COPY", whole, self._delimiter)
         self._begun, self._begun_bytes = [], 0
         return whole
 

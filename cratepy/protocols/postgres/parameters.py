@@ -23,6 +23,7 @@ import numpy as np
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
 from cratepy.functions.constructed import EMPTY, Bounds, composite_text, constructed_value, range_text
 from cratepy.functions.parsing import without_array_bounds
+from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.model.canonical_texts import PARSERS, bytea_text, time_text
 from cratepy.model.parameter_columns import ParameterColumn
 from cratepy.model.types import JSON_TEXT_KINDS, TEXT, DataType, type_oid
@@ -69,7 +70,11 @@ def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool
     """The decoder of one parameter: bytes (never NULL) → SQL value."""
     decode = _binary_decoder(data_type, declared_oid) if is_binary else _text_decoder(data_type, declared_oid)
 
+    is_nested = data_type.element is not None or data_type.kind in ("object", "geo_shape", "json", "jsonb")
+
     def checked(data: bytes) -> Any:
+        if is_nested:
+            reserve_for_parsing("a parameter", data, b",[{")
         try:
             return decode(data)
         except CrateError:

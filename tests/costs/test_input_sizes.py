@@ -1,0 +1,81 @@
+"""An endless line or a compression bomb is refused before it fills the memory of the node."""
+
+from __future__ import annotations
+
+import gzip
+import io
+from collections.abc import Iterator
+
+import pyarrow as pa
+import pytest
+
+from cratepy import limits
+from cratepy.errors import BadCopyFileFormat, CircuitBreaking
+from cratepy.execution.files.chunks import read_chunks
+from cratepy.execution.files.options import copy_options
+from cratepy.execution.files.sources import SourceFile
+from cratepy.model.copy_format import CopyFormat
+from cratepy.model.types import OBJECT
+from cratepy.protocols.http.statements import parse_body
+from cratepy.protocols.postgres.copy_input import copy_input
+from cratepy.protocols.postgres.parameters import parameter_decoder
+from tests.costs.allocations import measure, small_node
+
+MEMORY_BYTES = 32 * limits.MIB
+
+
+@pytest.fixture(autouse=True)
+def _small_limits(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 128 * limits.KIB)
+    monkeypatch.setattr(limits, "COPY_LINE_BYTES_MAX", 3 * limits.MIB)
+    with small_node(MEMORY_BYTES):
+        yield
+
+
+def count_bytes(data: bytes, file_format: str) -> int:
+    file = SourceFile(uri="bomb", open=lambda: io.BufferedReader(io.BytesIO(data)), format=file_format)
+    return sum(len(chunk.data) for chunk in read_chunks(file, copy_options({}, file_format)))
+
+
+@pytest.mark.parametrize("codec", ["gzip", "zstd"])
+@pytest.mark.parametrize(
+    ("file_format", "start", "filler", "error"),
+    [
+        ("csv", b"", b"a", BadCopyFileFormat),
+        ("csv", b"a,b\n1,2\n", b"a", BadCopyFileFormat),
+        ("csv", b"a,b\n1,2\n", b",", CircuitBreaking),
+        ("json", b'{"a": "', b"a", BadCopyFileFormat),
+        ("json", b'{"a": [', b"[],", CircuitBreaking),
+    ],
+)
+def test_an_endless_line_is_refused(codec: str, file_format: str, start: bytes, filler: bytes, error: type) -> None:
+    data = pa.compress(start + filler * (12 * limits.MIB // len(filler)), codec, asbytes=True)
+    outcome = measure(lambda: count_bytes(data, file_format))
+    assert isinstance(outcome.error, error)
+    assert outcome.peak_bytes < 10 * limits.MIB
+
+
+def test_a_file_that_inflates_a_thousandfold_is_read_in_pieces() -> None:
+    data = gzip.compress((b'{"a": "' + b"a" * 1_000 + b'"}\n') * 10_000) * 2
+    outcome = measure(lambda: count_bytes(data, "json"))
+    assert outcome.result == 2 * 10_000 * 1_010
+    assert outcome.peak_bytes < 2 * limits.MIB
+
+
+def test_a_header_has_a_limit_of_columns() -> None:
+    header = ",".join(f"c{number}" for number in range(limits.FILE_COLUMNS_MAX + 1)).encode()
+    assert "more than 10000 columns" in str(measure(lambda: count_bytes(header + b"\n1\n", "csv")).error)
+
+
+def test_a_request_of_millions_of_values_is_refused_before_it_is_parsed() -> None:
+    document = b'{"stmt": "SELECT 1", "args": [' + b"[]," * 1_000_000 + b"[]]}"
+    row = b"\t" * 3_000_000 + b"\n"
+    parsers = [
+        lambda: parse_body(document),
+        lambda: parameter_decoder(OBJECT, 0, is_binary=False)(document),
+        lambda: copy_input(CopyFormat(), ["a"]).feed(row),
+    ]
+    for parse in parsers:
+        outcome = measure(parse)
+        assert isinstance(outcome.error, CircuitBreaking)
+        assert outcome.peak_bytes < 4 * limits.MIB
