@@ -253,20 +253,23 @@ def _rerouted(
     return replace(table, routing=tuple(result)) if _differs(result, table.routing) else table
 
 
-def retry_failed(state: ClusterState) -> ClusterState:
-    """Try again to assign the copies that have failed too often."""
+def retry_failed(state: ClusterState, *, node_id: str | None = None) -> ClusterState:
+    """Try again to assign the copies that have failed too often; with ``node_id``, those that last failed there."""
     tables = {}
     for uuid, table in state.tables.items():
-        routing = [_forgiven(shard) for shard in table.routing]
+        routing = [_forgiven(shard, node_id) for shard in table.routing]
         tables[uuid] = replace(table, routing=tuple(routing)) if _differs(routing, table.routing) else table
     return reroute(replace(state, tables=tables))
 
 
-def _forgiven(routing: ShardRouting) -> ShardRouting:
-    if not any(copy.node_id is None and copy.failed_attempts for copy in routing.copies):
-        return routing
-    copies = [replace(copy, failed_attempts=0) if copy.node_id is None else copy for copy in routing.copies]
-    return replace(routing, copies=tuple(copies))
+def _forgiven(routing: ShardRouting, node_id: str | None) -> ShardRouting:
+    copies = tuple(
+        replace(copy, failed_attempts=0)
+        if copy.node_id is None and copy.failed_attempts and node_id in (None, copy.last_node_id)
+        else copy
+        for copy in routing.copies
+    )
+    return replace(routing, copies=copies) if _differs(copies, routing.copies) else routing
 
 
 def start_shards(state: ClusterState, copies: Iterable[StartedCopy]) -> ClusterState:

@@ -181,7 +181,10 @@ def _changed_by(state: ClusterState, command: Command, avoided: Collection[str])
         case DropObjects():
             return drop_objects(state, command.objects)
         case DiskFilled(node_id, level):
-            return full_disks.note_disk(state, node_id, level)
+            noted = full_disks.note_disk(state, node_id, level)
+            # Copies that failed for lack of space get new attempts when there is space again.
+            has_space_again = noted is not state and node_id in state.full_disks and level in ("", "low")
+            return allocation.retry_failed(noted, node_id=node_id) if has_space_again else noted
         case ShardFailed():
             return allocation.fail_shard(
                 state,

@@ -105,6 +105,8 @@ def _replay(
         core.is_leading = False
         follower = ShardFollower(core, writer, maintainer.flush)
         follower.load(following)
+    # Searches may have seen any of the replayed operations before the copy was closed.
+    core.must_show = core.max_seq_no
     maintainer.refresh_if_possible()
     # Nothing is left if the refresh was possible; else gets find the rows in the buffer.
     writer.complete()

@@ -30,7 +30,7 @@ from cratepy.storage.blocks import Layout
 from cratepy.storage.change_feed import ChangeFeed
 from cratepy.storage.columns import ColumnCache
 from cratepy.storage.confirmation import Confirmation
-from cratepy.storage.core import ShardCore
+from cratepy.storage.core import PUT_OFF, ShardCore
 from cratepy.storage.filesystem import FileSystem
 from cratepy.storage.follower import Following
 from cratepy.storage.lookup import get_rows, newest_change
@@ -480,14 +480,39 @@ class Shard:
         self._core.searched_at = self._core.clock.monotonic()
 
     def wake(self) -> None:
-        """Note a search; if the shard was search-idle, what was written before becomes visible first. For a worker thread then."""
+        """Note a search; if the shard was search-idle, what was written before becomes visible first. For a worker thread then.
+
+        Raises what :meth:`catch_up` raises.
+        """
         core = self._core
-        if self.is_search_idle:
-            if core.buffered_bytes:
-                self._maintainer.refresh_if_possible()
-            elif core.is_behind:
-                core.shown = core.must_show  # Those operations have changed nothing.
+        if core.is_behind:
+            self.catch_up()
+        elif self.is_search_idle and core.buffered_bytes:
+            self._maintainer.refresh_if_possible()
         self.note_search()
+
+    def catch_up(self) -> None:
+        """Make the rows visible that searches of another copy, or before a restart, may have seen already.
+
+        If that refresh is not possible, this copy must not be searched. A replica fails and raises ShardFailed, so that
+        the master takes it out of service. A primary raises the reason, and goes on with writes and reads by key.
+        For a worker thread if any rows are buffered.
+        """
+        core = self._core
+        # Read first: a replica raises it only after it has buffered the operations.
+        must_show = min(core.must_show, core.max_seq_no)
+        if not core.buffered_bytes:
+            core.shown = max(core.shown, must_show)  # Those operations have changed nothing.
+            return
+        try:
+            self._maintainer.refresh()
+        except PUT_OFF as error:
+            if core.shown >= must_show:
+                return  # Only newer rows are waiting.
+            if self.is_following:
+                core.fail(f"it cannot show the rows that its primary shows: {core.last_error}")
+                raise ShardFailed(str(core.failure)) from error
+            raise type(error)(f"A search would miss rows that cannot be refreshed: {core.last_error}") from error
 
     @property
     def wants_merge(self) -> bool:

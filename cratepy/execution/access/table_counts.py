@@ -12,7 +12,15 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import PeerUnavailable, RelationUnknown, RequestTimeout, ShardUnavailable, StaleRouting
+from cratepy.errors import (
+    CrateError,
+    PeerUnavailable,
+    RelationUnknown,
+    RequestTimeout,
+    ShardFailed,
+    ShardUnavailable,
+    StaleRouting,
+)
 from cratepy.execution.access.primary_routing import any_opening, settled_after
 from cratepy.execution.access.searchable_copies import SearchableCopies
 from cratepy.execution.upkeep.refresh import wake
@@ -56,7 +64,7 @@ class TableCounts:
                 if error.node_id not in silent:
                     silent.add(error.node_id)
                     continue  # Other copies can be asked at once.
-            except (StaleRouting, RequestTimeout) as error:
+            except (StaleRouting, RequestTimeout, ShardFailed) as error:
                 last = error
             except ShardUnavailable as error:
                 if not silent and not any_opening(state, wanted):
@@ -94,7 +102,7 @@ class TableCounts:
                 reply: Counted = await self._cluster.transport.request(
                     node_id, COUNT, ShardsOf(shards=shards), reply_type=Counted, timeout_s=limits.REQUEST_TIMEOUT_S
                 )
-            except (PeerUnavailable, RequestTimeout) as error:
+            except (PeerUnavailable, RequestTimeout, StaleRouting, CrateError) as error:
                 failures.append(error)
                 return
             if reply.missing:

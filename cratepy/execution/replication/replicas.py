@@ -219,6 +219,7 @@ class ReplicaHost:
             and copy.definition.version >= replica.definition_version
             and not copy.is_above_share
             and _is_small(request.frame)
+            and not self._ends_recovery(request)
         )
         if not is_at_once:
             return self._take(request)
@@ -233,6 +234,15 @@ class ReplicaHost:
         except _TAKE_ERRORS as error:
             reply.complete(_refusal(replica, error))
         return reply
+
+    def _ends_recovery(self, request: Take) -> bool:
+        """Return True for a message without operations to an initializing copy: the primary is about to report it."""
+        replica = request.replica
+        table = None if request.frame is not None else self._cluster.state.tables.get(replica.table_uuid)
+        return table is not None and any(
+            copy.allocation_id == replica.allocation_id and copy.state == "initializing"
+            for copy in table.routing[replica.shard].copies
+        )
 
     async def _take(self, request: Take) -> Reply:
         replica, frame = request.replica, request.frame
@@ -251,6 +261,9 @@ class ReplicaHost:
                     position = await trio.to_thread.run_sync(_log, copy, request, limiter=self._threads)
                 if frame is not None:
                     await self._durability.wait(((copy, position),))
+                if copy.is_behind and self._ends_recovery(request):
+                    # A copy that cannot show its rows must not be reported as started.
+                    await trio.to_thread.run_sync(copy.catch_up, limiter=self._threads)
             except _TAKE_ERRORS as error:
                 return _refusal(replica, error)
             return _taken(copy, copy.replication.logged_seq_no)

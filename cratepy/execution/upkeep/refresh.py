@@ -206,6 +206,8 @@ class Refresher:
             self._running.discard(key)
 
     async def _refresh(self, shard: Shard) -> None:
+        if shard.is_behind and shard.is_following:
+            await self._workers.files(shard.catch_up)
         await self._workers.files(shard.refresh)
 
     async def _flush(self, shard: Shard) -> None:

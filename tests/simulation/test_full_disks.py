@@ -1,0 +1,86 @@
+"""A shard copy that has no space for a refresh never answers a search without its rows."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+import trio
+
+from cratepy.errors import DiskFull
+from cratepy.model.commands import DiskFilled
+from cratepy.model.table_health import table_health
+from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.scenarios import find_table, run_scenario, wait_all_started, wait_members, wait_until
+from tests.simulation.nodes.world import World
+
+COUNT = "SELECT count(*) FROM t"
+
+
+def _fill_disk(node: Process) -> None:
+    """Refuse new segments. The translog still has the space that it reserved."""
+
+    def refuse_segments(call: str, path: str) -> None:
+        if call == "create" and "/seg-" in path:
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    node.disk.watcher = refuse_segments
+
+
+async def _create_table(world: World, *, replicas: int) -> list[Process]:
+    """Return the nodes of the table's copies, the primary's first."""
+    node = world.living[0]
+    await node.sql(
+        "CREATE TABLE t (id INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS "
+        f"WITH (number_of_replicas = {replicas}, refresh_interval = 0)"
+    )
+    await wait_all_started(world)
+    await node.sql("INSERT INTO t VALUES (1), (2), (3)")
+    by_id = {process.cluster.node_id: process for process in world.living}
+    return [by_id[str(copy.node_id)] for copy in find_table(node, "t").routing[0].copies]
+
+
+def _read_health(node: Process) -> str:
+    return table_health(node.cluster.state, find_table(node, "t").definition.uuid).color
+
+
+@pytest.mark.parametrize("is_searched", [True, False])
+def test_a_replica_that_cannot_refresh_is_out_of_service_until_there_is_space(is_searched: bool) -> None:
+    async def script(world: World) -> None:
+        primary, replica, _ = await _create_table(world, replicas=2)
+        _fill_disk(replica)
+        await primary.sql("REFRESH TABLE t")
+        if is_searched:
+            assert await replica.sql(COUNT) == [(3,)]
+        await wait_until(lambda: _read_health(primary) == "YELLOW")
+        for _ in range(100):
+            await trio.sleep(0.1)
+            assert _read_health(primary) == "YELLOW"
+        assert await replica.sql(COUNT) == [(3,)]
+
+        await replica.cluster.submit(DiskFilled(replica.cluster.node_id, "high"))
+        replica.disk.watcher = None
+        await replica.cluster.submit(DiskFilled(replica.cluster.node_id, ""))
+        await wait_all_started(world)
+        assert await replica.sql(COUNT) == [(3,)]
+
+    run_scenario(script)
+
+
+def test_a_primary_that_is_opened_on_a_full_disk_refuses_searches_and_answers_by_key() -> None:
+    async def script(world: World) -> None:
+        (node,) = await _create_table(world, replicas=0)
+        await node.sql("REFRESH TABLE t")
+        world.crash(node.name, is_power_cut=False)
+        world.start(node.name)
+        node = world.processes[node.name]
+        _fill_disk(node)
+        await wait_members(world, 3)
+        await wait_all_started(world)
+        with pytest.raises(DiskFull, match="would miss rows"):
+            await node.sql(COUNT)
+        assert await node.sql("SELECT id FROM t WHERE id = 1") == [(1,)]
+        node.disk.watcher = None
+        assert await node.sql(COUNT) == [(3,)]
+
+    run_scenario(script)
