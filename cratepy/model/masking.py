@@ -1,49 +1,195 @@
-"""Secrets in the texts of statements: replaced before a text is kept, shown or logged.
+"""Replaces passwords, keys and tokens in a statement before its text or its error is kept, shown or logged.
 
-In: a statement as it was written, right or wrong. Out: the same with ``********`` for passwords, keys and tokens. A module of its own because
-texts are kept in several places (running statements, their log, sessions), and none may have its own idea of a secret.
+The text is read as tokens, so a secret is found whatever its quotes, comments and spacing are, and an expression that
+computes one is masked whole. The text need not be valid SQL: mistyped statements are logged too. That is why this
+module has a tokenizer of its own, which accepts everything.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
 
-MASK: Final = "'********'"
-_QUOTED: Final = r"(?:'(?:[^']|'')*(?:'|\Z)|\$\$.*?(?:\$\$|\Z))"
-#: ``password = '…'``, ``PASSWORD '…'``, ``"secret_key" = '…'``. Blanks are bounded: a text may consist of them.
-_NAMED: Final = re.compile(
-    r"(\b(?:password|access_key|secret_key|account_key|sas_token|private_key|key|token)\"?\s{0,20}(?:[=:]>?\s{0,20})?)"
-    rf"[eE]?{_QUOTED}",
+from cratepy.model.session_settings import DEFINITIONS
+
+_STARS: Final = "********"
+MASK: Final = f"'{_STARS}'"
+
+_TOKEN: Final = re.compile(
+    r"""(?P<comment>--[^\r\n]*|/\*.*?\*/)
+    |(?P<string>[eE]'(?:[^'\\]++|\\.|'')*+'|(?![eE])\w?'(?:[^']++|'')*+'|\$(?P<tag>(?:[^\W\d]\w*)?)\$.*?\$(?P=tag)\$)
+    |(?P<quoted>"(?:[^"]++|"")*+"|`[^`]*+`)
+    |(?P<unclosed>(?:[eE]?'|["`]|/\*|\$(?:[^\W\d]\w*)?\$).*)
+    |(?P<address>\w++://\S*)
+    |(?P<word>[\w$]++)
+    |(?P<sign>=>|:=|\|\||\S)""",
+    re.VERBOSE | re.DOTALL,
+)
+_NAMES: Final = r"pass(?:w\w{0,4}|phrase)?|pwd|secret|token|key|key_id|credentials?|identified"
+#: The end of the name of an option whose value is secret.
+_SECRET_NAME: Final = re.compile(rf"(?:{_NAMES})[\s=>]*\Z")
+#: Options that are secret in statements about repositories and subscriptions only.
+_SECRET_OPTIONS: Final = frozenset({"account", "client_id", "client_email", "connection"})
+#: A secret's name in a text that has no reliable tokens.
+_NAME_IN_TEXT: Final = re.compile(
+    rf"""(?:{_NAMES}|connection|account|client_id|client_email)\b(?:["'`]?\s*+(?:=>?|:=?)\s*+|\s*+(?=[eE]?['"$]))""",
+    re.IGNORECASE,
+)
+#: In an address or a connection string. A password may contain ``&``, so it takes the rest of the text.
+_PARAMETER: Final = re.compile(
+    r"(?:password|pwd|accountkey)\s*+=\s*+(.+)|[?&;][\w-]{0,30}(?:sig|signature|token|key|keyid|secret|credential)=([^&]+)"
+    r"|upload://([\w-]+)",
     re.IGNORECASE | re.DOTALL,
 )
-#: What sys.repositories does not show either, and other statements may name.
-_OF_REPOSITORIES: Final = re.compile(
-    rf"(\b(?:private_key_id|client_id|client_email|account)\"?\s{{0,20}}=\s{{0,20}}){_QUOTED}",
-    re.IGNORECASE | re.DOTALL,
+#: Every text with a secret has one of these.
+_HINTS: Final = (
+    *("pass", "pwd", "secret", "token", "key", "credential", "://"),
+    *("user", "role", "connection", "repository"),
 )
-#: The connection string of a subscription, whatever is in it.
-_CONNECTION: Final = re.compile(rf"(\bconnection\s{{0,200}})[eE]?{_QUOTED}", re.IGNORECASE | re.DOTALL)
-_IN_PARAMETERS: Final = re.compile(r"([?&]password=)(?:[^']|'')+", re.IGNORECASE)
-#: What signs an address.
-_SIGNATURES: Final = re.compile(r"([?&][\w-]{0,30}(?:password|sig|signature|token|key)=)[^&\s']+", re.IGNORECASE)
-#: Who knows the address of an upload can read it.
-_UPLOADS: Final = re.compile(r"upload://[\w-]+")
-#: One of these is in every text with a secret.
-_WORDS: Final = ("password", "key", "token", "://")
-#: ``s3://key:secret@host``.
-_IN_ADDRESSES: Final = re.compile(r"://[^/@\s']+@")
+_ROWS: Final = re.compile(r"\s*insert\s+into\s[^';]*?\bvalues\s*\(")
+_OBJECTS_WITH_SECRETS: Final = frozenset({"user", "role", "repository", "subscription", "server"})
+_DATA_WORDS: Final = frozenset({"select", "insert", "update", "delete", "merge", "table", "view"})
+_ASSIGNMENTS: Final = frozenset({"=", "=>", ":=", ":", "by", "to"})
+_BUILDERS: Final = frozenset({"||", "concat", "concat_ws", "format", "replace"})
+_NO_SECRET: Final = re.compile(r"\?|\$\d+|null")
+_WORD: Final = re.compile(r"[^\W_]+")
+
+_Span = tuple[int, int, str]
+
+
+class _Token(NamedTuple):
+    kind: str
+    #: In lower case and without quotes; ``start`` and ``end`` include them.
+    text: str
+    start: int
+    end: int
 
 
 def masked(text: str) -> str:
-    """The text without its secrets. Cost: linear, and next to nothing for a text that names none."""
+    """Return a statement or an address without its secrets."""
+    return split_secrets(text)[0]
+
+
+def split_secrets(text: str) -> tuple[str, tuple[str, ...]]:
+    """Return the masked text and the pieces that were taken out of it. The cost is linear."""
     lowered = text.lower()
-    if not any(word in lowered for word in _WORDS):
-        return text
-    if "subscription" in lowered:
-        text = _IN_PARAMETERS.sub(r"\g<1>********", _CONNECTION.sub(rf"\g<1>{MASK}", text))
-    if "repository" in lowered:
-        text = _OF_REPOSITORIES.sub(rf"\g<1>{MASK}", text)
-    text = _UPLOADS.sub("upload://********", text)
-    text = _SIGNATURES.sub(r"\g<1>********", text)
-    return _IN_ADDRESSES.sub("://********@", _NAMED.sub(rf"\g<1>{MASK}", text))
+    if not any(hint in lowered for hint in _HINTS):
+        return text, ()
+    if _ROWS.match(lowered) and "read_" not in lowered and ";" not in lowered.rstrip("; \n"):
+        return text, ()  # Rows are data, and such statements can be long and frequent.
+    is_address = re.match(r"[\w:]{1,40}?://", text) is not None
+    pieces, secrets, place = [], [], 0
+    for start, end, mask in sorted(_in_address(text, 0, len(text)) if is_address else _in_statements(text)):
+        secrets.append(text[start:end])
+        if start >= place:
+            pieces += (text[place:start], mask)
+        place = max(place, end)
+    return "".join(pieces) + text[place:], tuple(secrets)
+
+
+def masked_error(message: str, secrets: Sequence[str]) -> str:
+    """Return an error's message without any word of its statement's secrets: errors quote, cut and unescape them."""
+    if not secrets:
+        return message
+    joined = " ".join(secrets).lower()
+    words = set(_WORD.findall(joined))
+    for secret in secrets:
+        if (bare := secret.strip("'\"")) and not _WORD.fullmatch(bare):
+            message = message.replace(bare, _STARS)
+
+    def mask(word: re.Match[str]) -> str:
+        lowered = word[0].lower()
+        return _STARS if lowered in words or (len(lowered) > 3 and lowered in joined[:4096]) else word[0]
+
+    return _WORD.sub(mask, message)
+
+
+def _in_statements(text: str) -> Iterator[_Span]:
+    statement: list[_Token] = []
+    for match in _TOKEN.finditer(text):
+        kind, (start, end) = str(match.lastgroup), match.span()
+        if kind == "unclosed":
+            # A quote is missing somewhere before, so no token can be believed.
+            yield from _in_plain_text(text, 0, len(text))
+            statement.append(_Token("string", "", start, end))
+        elif kind == "comment":
+            yield from _in_plain_text(text, start, end - 2 if match[0].startswith("/*") else end)
+        elif match[0] == ";":
+            yield from _in_statement(text, statement)
+            statement = []
+        else:
+            content = match[0].strip("'\"`") if kind in ("string", "quoted") else match[0]
+            statement.append(_Token(kind, content.lower(), start, end))
+    yield from _in_statement(text, statement)
+
+
+def _in_plain_text(text: str, start: int, end: int) -> Iterator[_Span]:
+    if (name := _NAME_IN_TEXT.search(text, start, end)) and name.end() < end:
+        yield name.end(), end, MASK
+    yield from _in_address(text, start, end)
+
+
+def _in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
+    words = [token.text for token in tokens if token.kind in ("word", "sign")]
+    subject = next((word for word in words if word in _OBJECTS_WITH_SECRETS or word in _DATA_WORDS), "")
+    is_definition = subject in _OBJECTS_WITH_SECRETS
+    is_copy = "copy" in words[:4]
+    takes_options = is_definition or is_copy or any(word.startswith("read_") for word in words)
+    literals = [token for token in tokens if token.kind in ("string", "quoted", "address")]
+    for token in literals:
+        yield from _in_address(text, token.start, token.end - (text[token.end - 1] in "'\"`"))
+    if takes_options and not _BUILDERS.isdisjoint(words):
+        strings = [token for token in literals if token.kind == "string"]
+        joined = "".join(token.text for token in strings)
+        if any(_in_address(joined, 0, len(joined))):
+            yield from ((token.start, token.end, MASK) for token in strings)
+    index = depth = 0
+    while index + 1 < len(tokens):
+        name, following = tokens[index], tokens[index + 1]
+        index += 1
+        if name.kind == "sign":
+            depth += (name.text in "({") - (name.text in ")}")
+            continue
+        is_assigned = following.kind in ("sign", "word") and following.text in _ASSIGNMENTS
+        is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)
+        if subject in ("user", "role") and depth == 1 and following.text == "=":
+            # An option that users do not have is probably a mistyped password.
+            is_secret = name.text != "jwt" and name.text not in DEFINITIONS
+        if not is_secret or (name.kind == "string" and not is_definition and following.kind != "sign"):
+            continue
+        first = index + is_assigned
+        if is_definition or following.text in ("=>", ":=") or (is_copy and following.text == "="):
+            index = _value_end(tokens, first)
+        elif first < len(tokens) and tokens[first].kind == "string":
+            index = first + 1
+        if index > first and not _NO_SECRET.fullmatch(text[tokens[first].start : tokens[index - 1].end].lower()):
+            yield tokens[first].start, tokens[index - 1].end, MASK
+
+
+def _value_end(tokens: list[_Token], first: int) -> int:
+    """Return the index after the expression that begins at ``first``."""
+    depth = 0
+    for index in range(first, len(tokens)):
+        kind, text = tokens[index][:2]
+        if kind == "sign":
+            depth += (text in "([{") - (text in ")]}")
+            # A comma that no further option follows is part of a secret whose quotes were forgotten.
+            is_last = index + 2 < len(tokens) and tokens[index + 2][:2] in (("sign", ")"), ("sign", ","))
+            if depth < 0 or (depth == 0 and text == "," and not is_last):
+                return index
+        elif (kind, text, depth) == ("word", "publication", 0) and index > first:
+            return index
+    return len(tokens)
+
+
+def _in_address(text: str, start: int, end: int) -> Iterator[_Span]:
+    """Find the login and the secret parameters. A password may contain any character, so the last ``@`` ends it."""
+    login = text.find("://", start, end) + len("://")
+    if login >= len("://") and (at := text.rfind("@", login, end)) > login:
+        if text.find(":", login, at) < 0 and (slash := text.find("/", login, at)) >= 0:
+            at = text.rfind("@", login, slash)  # Without a password, an @ after the host belongs to the path.
+        if at > login:
+            yield login, at, _STARS
+    for found in _PARAMETER.finditer(text, start, end):
+        yield *found.span(found.lastindex or 0), _STARS

@@ -2,17 +2,17 @@
 
 import pytest
 
-from cratepy.model.masking import masked
+from cratepy.model.masking import masked, masked_error, split_secrets
 
 
 @pytest.mark.parametrize(
     ("text", "shown"),
     [
-        ("CREATE USER u WITH (password = 'it''s me', a = 'b')", "CREATE USER u WITH (password = '********', a = 'b')"),
+        ("CREATE USER u WITH (password = 'it''s me', search_path = 'b')", "CREATE USER u WITH (password = '********', search_path = 'b')"),
         ("alter user u set (PASSWORD='x')", "alter user u set (PASSWORD='********')"),
         ("CREATE USER u PASSWORD E'x\\n'", "CREATE USER u PASSWORD '********'"),
         ("CREATE USER u WITH (password = 'never ended", "CREATE USER u WITH (password = '********'"),
-        ("COPY t FROM 's3://key:secret/x@b/c'", "COPY t FROM 's3://key:secret/x@b/c'"),
+        ("COPY t FROM 's3://key:secret/x@b/c'", "COPY t FROM 's3://********@b/c'"),
         ("COPY t FROM 's3://key:secret@b/c'", "COPY t FROM 's3://********@b/c'"),
         ("WITH (\"secret_key\" = $$x$$)", "WITH (\"secret_key\" = '********')"),
         (
@@ -24,3 +24,78 @@ from cratepy.model.masking import masked
 )  # fmt: skip
 def test_secrets_are_masked(text: str, shown: str) -> None:
     assert masked(text) == shown
+
+
+PLACES = [
+    "CREATE USER u WITH (password = {}, search_path = 'shown')",
+    "/* it's shown */ create user u password {}",
+    "ALTER ROLE shown SET (\"password\"={})",
+    "ALTER USER shown SET ('password' = /* new */\n" + " " * 300 + "-- really\n{})",
+    "CREATE USER shown WITH (password {})",
+    "CREATE USER shown WITH (pasword = {})",
+    "CRATE USER shown IDENTIFIED BY {}",
+    "SELECT 'shown'; EXPLAIN CREATE USER u WITH ENCRYPTED PASSWORD {}; SELECT 1",
+    "CREATE USER MAPPING FOR u SERVER s OPTIONS (password {}, \"user\" 'shown')",
+    "CREATE REPOSITORY r TYPE s3 WITH (secret_key = {}, bucket = 'shown')",
+    "ALTER REPOSITORY shown SET (account = {})",
+    "CREATE SUBSCRIPTION s CONNECTION {} PUBLICATION shown",
+    "COPY t FROM 'az://a/shown' WITH (sas_token = {})",
+    "COPY (SELECT key FROM t) TO DIRECTORY 's3://shown' WITH (access_key = {})",
+    "INSERT INTO t VALUES ((SELECT a FROM read_csv('s3://shown/a', secret_key => {})))",
+]
+VALUES = [
+    "'hush'", "'a''hush'", "E'a\\'hush'", "$$hush$$", "$pw$'hush$$ $pw$", '"hush"', "`hush`", "hush", "12hush", "U&'hush'",
+    "'a' || 'hush'", "'a'\n'hush'", "concat('a', 'hush')", "('hush')::text", "CAST('hush' AS int)", "['a', 'hush']",
+    "'a,);hush'", "'a' /* , */ || $$hush$$",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_every_spelling_of_a_value_is_masked_in_every_place(place: str) -> None:
+    for value in VALUES:
+        text, secrets = split_secrets(place.format(value))
+        assert "hush" not in text
+        assert "shown" in text
+        assert masked_error("Column HUSH unknown", secrets) == "Column ******** unknown" or value == "12hush"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "CREATE USER u WITH (password = 'it's, hush')",
+        "CREATE USER 'u WITH (password = 'hush')",
+        "CREATE USER 'u WITH (password = 'hush)",
+        "CREATE USER u WITH (password = $a$hush$b$)",
+        "CREATE USER u WITH (password = a,hush)",
+        "CREATE USER u /* WITH (password = 'hush') */",
+        "CREATE SERVER s FOREIGN DATA WRAPPER jdbc OPTIONS (url 'jdbc:postgresql://ann:p@hush@h:1/d')",
+        "CREATE SERVER s FOREIGN DATA WRAPPER jdbc OPTIONS (url 'jdbc:postgresql://h/d?password=a&b''hush')",
+        "ALTER SERVER s OPTIONS (SET url 'host=h password = hush')",
+        "SELECT * FROM read_csv('s3://key:a/b ?#hush@h:1/b/a.csv')",
+        "SELECT * FROM read_csv($$https://hush@h/a@b.csv$$)",
+        "SELECT * FROM read_csv('https://h/a?X-Amz-Credential=hush&X-Amz-Signature=hush&sig=hush')",
+        "COPY t FROM 's3://key:' || 'hush' || '@b/c'",
+        "COPY t FROM format('s3://%s:%s@b/c', 'key', 'hush')",
+        "COPY t FROM s3://key:hush@b/c",
+        "COPY t FROM 's3://key:hush@b/c",
+        "COPY t FROM 'upload://hush'",
+        "jdbc:postgresql://ann:it's hush@h/d",
+    ],
+)
+def test_secrets_are_masked_in_addresses_and_in_broken_statements(text: str) -> None:
+    assert "hush" not in masked(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "CREATE TABLE users (password text, token text DEFAULT NULL, role int, PRIMARY KEY (role))",
+        "ALTER USER u SET (password = $1, jwt = {iss = 'https://i/keys', username = 'a@b'})",
+        "ALTER USER u RESET password",
+        "COPY t (key, password) FROM 'https://h/a@b.csv' WITH (format = 'csv')",
+        "SELECT key FROM read_csv('a.csv') WHERE key = 1 AND b > 2",
+        "INSERT INTO t VALUES ('https://h:1/a', 'a@b')",
+    ],
+)
+def test_texts_without_secrets_stay_as_they_are(text: str) -> None:
+    assert masked(text) == text

@@ -22,7 +22,7 @@ from cratepy.errors import BadRequest, CrateError, RemoteFailed
 from cratepy.execution.outside import Outside
 from cratepy.execution.store_proxy import StoreProxy
 from cratepy.execution.web import send_get
-from cratepy.model.masking import masked
+from cratepy.model.masking import masked, masked_error, split_secrets
 from cratepy.storage.repository.environment import hide_cloud_variables
 
 BUCKET_SCHEMES: Final = ("s3", "az")
@@ -128,7 +128,7 @@ class Bucket:
         endpoint = settings.get("endpoint", "")
         if ":" in name or scheme == "az":
             endpoint, (name, _, self.path) = name, self.path.partition("/")
-        self.uri = masked(uri).removesuffix(self.path)
+        self.uri = masked(uri.removesuffix(self.path))
         region = settings.get("region", "us-east-1")
         endpoint = endpoint or f"s3.{region}.amazonaws.com"
         endpoint = endpoint if "://" in endpoint else f"{settings.get('protocol', 'https')}://{endpoint}"
@@ -205,4 +205,5 @@ def _told(what: str, proxy: StoreProxy | None = None) -> Iterator[None]:
         raise
     except Exception as error:
         reason = (proxy and proxy.failure()) or str(error).partition("\n\nDebug source:")[0] or type(error).__name__
-        raise RemoteFailed(masked(f"{what}: {reason[: limits.REPOSITORY_ERROR_CHARACTERS]}")) from None
+        shown, secrets = split_secrets(what)
+        raise RemoteFailed(f"{shown}: {masked(masked_error(reason, secrets))[: limits.REPOSITORY_ERROR_CHARACTERS]}") from None
