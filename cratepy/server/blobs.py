@@ -18,7 +18,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, ResourceUnknown
 from cratepy.execution.chains import all_rows
 from cratepy.execution.results import Result
-from cratepy.model.names import BLOB_SCHEMA, SUPERUSER, quoted_name
+from cratepy.model.names import BLOB_SCHEMA, quoted_name
 from cratepy.model.schema import TableDefinition
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
@@ -38,7 +38,7 @@ async def answer_blob(services: SessionServices, user: str, request: Request, ex
     """The whole reply."""
     table, digest = request.path.split("/")[2:]
     catalog = CatalogView(services.cluster.state, (), user)
-    session = Session(services, user=SUPERUSER, aborts_transactions=False, protocol="blob")
+    session = Session(services, user=user, aborts_transactions=False, protocol="blob")
     status, body, is_read = 405, b"", request.method in ("GET", "HEAD")
     try:
         found = catalog.relation((BLOB_SCHEMA, unquote(table)), permission="DQL" if is_read else "DML")

@@ -31,6 +31,18 @@ def test_a_blob_is_stored_listed_read_and_deleted(nodes, size):
     assert [request(nodes[1], method, path)[0] for method in ("DELETE", "DELETE", "GET")] == [204, 404, 404]
 
 
+def test_blob_requests_are_logged_with_their_user(nodes):
+    path = f"/_blobs/pictures/{hashlib.sha1(b'x').hexdigest()}"
+    nodes[0].sql("CREATE USER clerk WITH (password = 'filing')")
+    nodes[0].sql("GRANT DML ON TABLE blob.pictures TO clerk")
+    login = "Basic " + base64.b64encode(b"clerk:filing").decode()
+    statuses = [request(nodes[0], method, path, b"x", authorization=login)[0] for method in ("PUT", "GET", "DELETE")]
+    nodes[0].sql("DROP USER clerk")
+    assert statuses == [201, 401, 204]
+    logged = nodes[0].sql("SELECT DISTINCT left(stmt, 6) FROM sys.jobs_log WHERE username = 'clerk' ORDER BY 1")
+    assert logged["rows"] == [["DELETE"], ["INSERT"], ["SELECT"]]
+
+
 def test_blobs_need_rights_and_are_not_changed_by_sql(nodes):
     path = f"/_blobs/pictures/{hashlib.sha1(b'x').hexdigest()}"
     nodes[0].sql("CREATE USER viewer WITH (password = 'looking')")

@@ -213,7 +213,9 @@ class CatalogView:
         """The relation of that name, if the user has the permission on it. Raises RelationUnknown, SchemaUnknown, MissingPrivilege."""
         found = self.find(parts)
         if found is not None:
-            if permission is not None:
+            # A request that writes a blob also reads its parts, and needs DML only.
+            is_blob_read = permission == "DQL" and self.sees_blob_parts and found.name.schema == BLOB_SCHEMA
+            if permission is not None and not is_blob_read:
                 self.access.require(permission, found.name.schema, found.name.name)
             return found
         schema, name = split_name(parts)
