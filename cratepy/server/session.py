@@ -351,9 +351,13 @@ class Session:
     async def split(self, text: str) -> list[tuple[int, str]]:
         """The statements of a text with their offsets; several are checked for syntax before the first may run."""
         dialect = self.settings.changed_values.get(SQL_DIALECT, "crate")
-        # What names pg_catalog was written by a driver.
-        if dialect != "crate" and "pg_catalog." not in text and len(text) <= limits.STATEMENT_CHARS_MAX:
-            return await self._compile_as_job(text, lambda: _translated(text, str(dialect)))
+        if dialect != "crate":
+            if len(text) > limits.STATEMENT_CHARS_MAX:
+                # Read as our own SQL, its strings could end in other places.
+                raise StatementTooComplex(f"A text in {dialect} has at most {limits.STATEMENT_CHARS_MAX} characters")
+            translated = await self._compile_as_job(text, lambda: _translated(text, str(dialect)))
+            if translated is not None:
+                return translated
         pieces = split_statements(text)
         if len(pieces) > 1:
             try:
@@ -596,7 +600,7 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
     return f"{tag} {result_rowcount}"
 
 
-def _translated(text: str, dialect: str) -> list[tuple[int, str]]:
+def _translated(text: str, dialect: str) -> list[tuple[int, str]] | None:
     from cratepy.sql.dialects.translation import translated  # It loads all of sqlglot.
 
     return translated(text, dialect)

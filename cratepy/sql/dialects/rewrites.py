@@ -40,6 +40,9 @@ _NAMES: Final[dict[type, str]] = {
     exp.Variance: "var_samp",
     exp.Stddev: "stddev_samp",
 }
+#: sqlglot would take the origin of these calls for a unit. Under this name it does not know them and keeps it.
+_DATE_BIN: Final = "_kept_date_bin"
+KEPT_CALLS: Final = {"date_bin": _DATE_BIN, "time_bucket": _DATE_BIN}
 #: Where LIKE does not mind capitals.
 _LIKE_IN_ANY_CASE: Final = ("mysql", "sqlite", "tsql")
 #: Where a cast to a whole number cuts the fraction off, as here; the others round.
@@ -74,6 +77,8 @@ def _ours(node: Any, dialect: str) -> exp.Expr | None:
     if type(node) in _NAMES:
         return _call(_NAMES[type(node)], *given.values())
     match node:
+        case exp.Anonymous() if node.name == _DATE_BIN:
+            return _call("date_bin", *node.expressions)
         case exp.Like() if dialect in _LIKE_IN_ANY_CASE:
             return exp.ILike(**node.args)
         case exp.RegexpLike() if dialect not in _WHOLE_MATCHES and "flag" not in given:

@@ -15,7 +15,8 @@ from sqlglot.errors import ErrorLevel, ParseError, SqlglotError, TokenError
 from sqlglot.tokens import Token, TokenType
 
 from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
-from cratepy.sql.dialects.rewrites import rewritten
+from cratepy.sql.dialects.quoting import find_other_escape, find_pasted_keyword, find_unquoted
+from cratepy.sql.dialects.rewrites import KEPT_CALLS, rewritten
 from cratepy.sql.parse.parser import parse
 
 _TRANSLATED: Final = frozenset({"select", "with", "from", "values", "(", "insert", "update", "delete", "merge"})
@@ -26,13 +27,17 @@ _SUSPECTS_MAX: Final = 100
 _SHOWN_CHARS: Final = 100
 
 
-def translated(text: str, name: str) -> list[tuple[int, str]]:
-    """The statements with their offsets in the text."""
-    dialect = Dialect.get_or_raise(name)
+def translated(text: str, name: str) -> list[tuple[int, str]] | None:
+    """Return the statements with their offsets in the text, or None if a driver has written it in PostgreSQL's SQL."""
     try:
-        groups = itertools.groupby(dialect.tokenize(text), lambda token: token.token_type is TokenType.SEMICOLON)
+        all_tokens = Dialect.get_or_raise(name).tokenize(text)
     except TokenError as error:
+        if "pg_catalog." in text:
+            return None
         raise ParsingError(f"Not readable as {name}: {error.__cause__ or error}") from error
+    if "pg_catalog." in text and _names_catalog(all_tokens):
+        return None
+    groups = itertools.groupby(all_tokens, lambda token: token.token_type is TokenType.SEMICOLON)
     statements = []
     runs = [(is_end, list(tokens)) for is_end, tokens in groups]
     for (is_end, tokens), following in itertools.zip_longest(runs, runs[1:]):
@@ -42,21 +47,36 @@ def translated(text: str, name: str) -> list[tuple[int, str]]:
     return statements
 
 
+def _names_catalog(tokens: list[Token]) -> bool:
+    """Return whether the SQL names pg_catalog. A user's string that mentions it must not change the dialect."""
+    return any(
+        (token.text == "pg_catalog" and following.token_type is TokenType.DOT)
+        or (re.fullmatch(r"pg_catalog\.\w+", token.text) and following.token_type is TokenType.DCOLON)
+        for token, following in itertools.pairwise(tokens)
+    )
+
+
 def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
     own = text[tokens[0].start : end]
     if (explain := _EXPLAIN.match(own)) and (explained := translated(own[explain.end() :], name)):
         return explain[0] + explained[0][1]
     if tokens[0].text.lower() not in _TRANSLATED and not _DEFINITION.match(own):
-        return own
+        return _untranslated(own, text, tokens, name)
+    for token, following in itertools.pairwise(tokens):
+        if token.token_type is TokenType.VAR and following.token_type is TokenType.L_PAREN:
+            token.text = KEPT_CALLS.get(token.text.lower(), token.text)
     # Parameters get their numbers before anything is moved or repeated.
     marks = [token for token in tokens if token.token_type is TokenType.PLACEHOLDER and token.text == "?"]
     for number, token in enumerate(marks, 1):
         token.token_type, token.text = TokenType.VAR, f"${number}"
     try:
         tree = Dialect.get_or_raise(name).parser().parse(tokens, text)[0]
-        return (
-            own if tree is None or isinstance(tree, exp.Command) else _written(rewritten(tree, name), tokens[0], name)
-        )
+        if tree is None or isinstance(tree, exp.Command):
+            return _untranslated(own, text, tokens, name)
+        _refuse_token(find_pasted_keyword(tree, tokens), name)
+        output = _written(rewritten(tree, name), tokens[0], name)
+        _refuse_token(find_unquoted(tokens, output, lambda: _translate_again(text, tokens, name)), name)
+        return output
     except ParseError as error:
         found = error.errors[0] if error.errors else {}
         word = found.get("highlight") or ""
@@ -67,6 +87,25 @@ def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
     except (SqlglotError, AttributeError, LookupError, TypeError, ValueError) as error:
         # Calls with arguments of a wrong number or kind end in any of these.
         raise UnsupportedFeature(f"line {tokens[0].line}:1: cannot be translated from {name}: {error}") from error
+
+
+def _untranslated(own: str, text: str, tokens: list[Token], name: str) -> str:
+    _refuse_token(find_other_escape(text, tokens), name)
+    return own
+
+
+def _translate_again(text: str, tokens: list[Token], name: str) -> str:
+    try:
+        tree = Dialect.get_or_raise(name).parser().parse(tokens, text)[0]
+        return "" if tree is None else _sql(rewritten(tree, name))
+    except (SqlglotError, AttributeError, LookupError, TypeError, ValueError):
+        return ""
+
+
+def _refuse_token(token: Token | None, name: str) -> None:
+    if token is not None:
+        place = f"line {token.line}:{max(token.col - token.end + token.start, 1)}"
+        raise UnsupportedFeature(f"{place}: this quoted text cannot be translated from {name}: it would be read as SQL")
 
 
 def _written(tree: exp.Expr, first: Token, name: str) -> str:

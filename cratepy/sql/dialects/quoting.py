@@ -1,0 +1,90 @@
+"""Checks that what a statement has in quotes is still in quotes after its translation.
+
+sqlglot turns some string arguments into keywords or pastes them into SQL, in places that change with its versions.
+This module therefore looks at the output and keeps no list of functions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from sqlglot import exp
+from sqlglot.tokens import Token, TokenType
+
+from cratepy.errors import ParsingError
+from cratepy.sql.parse.tokens import QUOTED, STRING, cursors
+
+#: A letter without an upper case, which sqlglot copies like any other.
+_MARK: Final = "\u02ac"
+#: A single word can be a unit of time, and cannot change the structure of a statement.
+_WORD: Final = re.compile(r"\w*")
+_KEYWORDS: Final = re.compile(r"[$@]*\w*(?: [A-Z]+)*")
+_STANDARD_STRING: Final = re.compile(r"'(?:[^']|'')*+'")
+
+
+def find_pasted_keyword(tree: exp.Expr, tokens: Sequence[Token]) -> Token | None:
+    """Return a quoted token of which sqlglot's parser has made a keyword that is none."""
+    pasted = {node.name.upper() for node in tree.find_all(exp.Var) if not _KEYWORDS.fullmatch(node.name)}
+    return next((token for token in _quoted(tokens) if token.text.upper() in pasted), None) if pasted else None
+
+
+def find_unquoted(tokens: Sequence[Token], output: str, translate: Callable[[], str]) -> Token | None:
+    """Return a quoted token whose content stands outside of quotes in the output.
+
+    Tokens that are not found unchanged in the output, such as formats and paths, get marks. The statement is then
+    translated again, and every mark has to end up in quotes. ``translate`` gives "" if the marks are refused.
+    """
+    given = Counter(token.text for token in _quoted(tokens))
+    changed = given - Counter(_contents(output)) if given else given
+    suspects = [(token, token.text) for token in _quoted(tokens) if token.text in changed]
+    if not suspects:
+        return None
+    for token, text in suspects:
+        # After each quote, or else at the end: a path with a mark at its end would no longer be read as a path.
+        marked = re.sub(r"""['"]|\$(?=\w*\$)|(?<=\$)\w*\$""", rf"\g<0>{_MARK}", text)
+        token.text = marked if marked != text else text + _MARK
+    try:
+        again = translate()
+    finally:
+        for token, text in suspects:
+            token.text = text
+    try:
+        is_quoted = again.count(_MARK) == sum(content.count(_MARK) for content in _contents(again))
+    except ParsingError:
+        is_quoted = False
+    return None if is_quoted else suspects[0][0]
+
+
+def find_other_escape(text: str, tokens: Sequence[Token]) -> Token | None:
+    """Return a string that ends elsewhere by our rules than by the dialect's, as one with ``\\'`` in MySQL does."""
+    for token in tokens:
+        written = text[token.start : token.end + 1]
+        is_plain = written.startswith("'") and not re.fullmatch(r"\W[eE]", text[max(token.start - 2, 0) : token.start])
+        if (is_plain and not _STANDARD_STRING.fullmatch(written)) or (
+            written.startswith('"') and '\\"' in written[:-1]
+        ):
+            return token
+    return None
+
+
+def _quoted(tokens: Sequence[Token]) -> list[Token]:
+    return [
+        token
+        for token in tokens
+        if (token.token_type is TokenType.IDENTIFIER or token.token_type.name.endswith("STRING"))
+        and not _WORD.fullmatch(token.text)
+    ]
+
+
+def _contents(text: str) -> list[str]:
+    """Return the contents of all strings and quoted names of a text in our SQL."""
+    found = []
+    for cursor in cursors(text):
+        while key := cursor.key:
+            content = cursor.advance()
+            if key in (STRING, QUOTED):
+                found.append(content)
+    return found
