@@ -22,6 +22,7 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.roles import Access
 from cratepy.model.schema import CheckConstraint, TableDefinition, ViewDefinition, primary_key_name
 from cratepy.model.sequences import SequenceDefinition, own_sequences
+from cratepy.model.sql_text import show_view_query, strip_line_comments
 from cratepy.model.state import ClusterState
 from cratepy.model.temporary import is_temporary
 from cratepy.model.visibility import filter_visible
@@ -40,7 +41,7 @@ def key_definition(definition: TableDefinition) -> str:
 
 
 def check_definition(check: CheckConstraint) -> str:
-    return f"CHECK ({check.sql})"
+    return f"CHECK ({strip_line_comments(check.sql)})"
 
 
 def index_definition(definition: TableDefinition) -> str:
@@ -197,7 +198,7 @@ def _index_of(context: StatementContext, oid: int, column: int = 0, _pretty: boo
 
 def _view(context: StatementContext, oid: int, _pretty: object = None) -> str | None:
     view = _index(context).views.get(oid)
-    return None if view is None else f" {view.sql};"
+    return None if view is None else f" {show_view_query(view.sql)};"
 
 
 def _view_by_name(context: StatementContext, name: str, _pretty: object = None) -> str | None:

@@ -11,7 +11,7 @@ from typing import assert_never
 
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION
 from cratepy.errors import CrateError, NotJoined, ProtocolViolation, Unauthorized
-from cratepy.model.names import CATALOG_NAME, SUPERUSER
+from cratepy.model.names import CATALOG_NAME, SUPERUSER, quoted_name
 from cratepy.model.passwords import MECHANISM
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
@@ -151,7 +151,7 @@ def open_session(message: StartupMessage, services: SessionServices, user: str, 
     # CrateDB takes the database for the default schema. ``crate`` is what current_database() says and what psql asks
     # for when it is told nothing: it stands for the catalog, not for a schema of that name.
     if database and database != CATALOG_NAME:
-        session.settings.set("search_path", [f'"{database}"'])
+        session.settings.set("search_path", [quoted_name(database)])
     parameters.pop("replication", None)
     _apply_options(parameters.pop("options", ""), session.settings)
     for name, value in parameters.items():

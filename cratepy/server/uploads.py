@@ -10,6 +10,7 @@ from cratepy.execution.results import Result
 from cratepy.functions.catalog import name_parts
 from cratepy.model.names import quoted_name
 from cratepy.model.schema import TableDefinition
+from cratepy.model.sql_text import quote_literal
 from cratepy.protocols.http.requests import Request
 from cratepy.server.nested_statements import run_text
 from cratepy.server.session import Session
@@ -60,12 +61,8 @@ async def _insert(
 
 def _query(uri: str, options: dict[str, str], types: dict[str, str]) -> str:
     given = "".join(
-        f", {quoted_name(name)} => {_literal(value)}{'::bigint' * (name == 'sample_size')}"
+        f", {quoted_name(name)} => {quote_literal(value)}{'::bigint' * (name == 'sample_size')}"
         for name, value in options.items()
     )
-    typed = ", ".join(f"{quoted_name(name)} = {_literal(kind)}" for name, kind in types.items())
+    typed = ", ".join(f"{quoted_name(name)} = {quote_literal(kind)}" for name, kind in types.items())
     return f"SELECT * FROM read_file('{uri}'{given}, types => {{{typed}}})"
-
-
-def _literal(text: str) -> str:
-    return "'" + text.replace("'", "''") + "'"

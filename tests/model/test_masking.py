@@ -29,7 +29,7 @@ def test_secrets_are_masked(text: str, shown: str) -> None:
 PLACES = [
     "CREATE USER u WITH (password = {}, search_path = 'shown')",
     "/* it's shown */ create user u password {}",
-    "ALTER ROLE shown SET (\"password\"={})",
+    'ALTER ROLE shown SET ("password"={})',
     "ALTER USER shown SET ('password' = /* new */\n" + " " * 300 + "-- really\n{})",
     "CREATE USER shown WITH (password {})",
     "CREATE USER shown WITH (pasword = {})",

@@ -206,4 +206,6 @@ def _told(what: str, proxy: StoreProxy | None = None) -> Iterator[None]:
     except Exception as error:
         reason = (proxy and proxy.failure()) or str(error).partition("\n\nDebug source:")[0] or type(error).__name__
         shown, secrets = split_secrets(what)
-        raise RemoteFailed(f"{shown}: {masked(masked_error(reason, secrets))[: limits.REPOSITORY_ERROR_CHARACTERS]}") from None
+        raise RemoteFailed(
+            f"{shown}: {masked(masked_error(reason, secrets))[: limits.REPOSITORY_ERROR_CHARACTERS]}"
+        ) from None

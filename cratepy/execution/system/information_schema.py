@@ -22,6 +22,7 @@ from cratepy.model.partitions import partition_ident, typed_values
 from cratepy.model.schema import ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.search import part_path
 from cratepy.model.sequences import shown_default
+from cratepy.model.sql_text import show_view_query
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import required_system_columns, system_tables
 from cratepy.model.temporary import is_temporary
@@ -270,7 +271,7 @@ def _views(view: SystemView) -> Iterator[Row]:
             "table_catalog": CATALOG_NAME,
             "table_schema": found.name.schema,
             "table_name": found.name.name,
-            "view_definition": found.sql,
+            "view_definition": show_view_query(found.sql),
             "check_option": "NONE",
             "is_updatable": False,
             "owner": found.owner,

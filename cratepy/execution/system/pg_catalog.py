@@ -31,6 +31,7 @@ from cratepy.model.oids import (
 )
 from cratepy.model.schema import TableDefinition, primary_key_name
 from cratepy.model.sequences import shown_default
+from cratepy.model.sql_text import show_view_query
 from cratepy.model.subcolumns import known_key_part, split_path
 from cratepy.model.system_tables import required_system_columns, system_tables
 from cratepy.model.temporary import is_temporary
@@ -347,7 +348,7 @@ def _pg_views(view: SystemView) -> Iterator[Row]:
             "schemaname": found.name.schema,
             "viewname": found.name.name,
             "viewowner": found.owner,
-            "definition": found.sql,
+            "definition": show_view_query(found.sql),
         }
 
 

@@ -16,7 +16,7 @@ from cratepy.model.schema import TableDefinition
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.naming import printed
-from cratepy.sql.analyze.schema_text import first_name_offset, stored_text, table_scope
+from cratepy.sql.analyze.schema_text import stored_text, table_scope
 from cratepy.sql.analyze.storable import check_storable
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.analyze.walk import nodes
@@ -52,7 +52,7 @@ def with_generated(
             check_storable(kind)
         else:
             cast_to(context, expression, kind)
-        sql = stored_text(context, tree_node, text, first_name_offset(tree_node, text))
+        sql = stored_text(context, text)
         columns[place] = msgspec.structs.replace(
             columns[place], type=kind, generated_sql=sql, generated_shown=printed(tree_node)
         )

@@ -19,6 +19,7 @@ from cratepy.model.names import quoted_name
 from cratepy.model.relations import Item, PartitionColumn
 from cratepy.model.schema import ColumnDefinition, PartDefault, TableDefinition
 from cratepy.model.search import part_path
+from cratepy.model.sql_text import strip_line_comments
 from cratepy.model.subcolumns import split_path
 from cratepy.model.types import BOOLEAN, TYPE_NAMES, DataType
 from cratepy.sql.analyze.context import Context
@@ -32,17 +33,17 @@ from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.queries import parse_qualified_name
 from cratepy.sql.parse.tokens import cursors
 
-_PIECES: Final = re.compile(r"""'(?:[^']|'')*'|(?P<word>[A-Za-z_][\w@$]*|"(?:[^"]|"")*")""")
 #: Before a stored text, to make a statement of it.
 _SELECT: Final = "SELECT "
-_IDENTIFIER: Final = re.compile(r'[A-Za-z_][\w@$]*|"(?:[^"]|"")*"')
+_IDENTIFIER: Final = re.compile(r'[^\W\d][\w@$]*|"(?:[^"]|"")*"')
 
 
-def stored_text(context: Context, node: tree.Node, text: str, start: int) -> str:
-    """The expression's text with column names quoted. ``start`` is where the text begins in the statement."""
+def stored_text(context: Context, text: str) -> str:
+    """Return the expression's text as it is stored: with column names quoted, and without line comments."""
+    text = strip_line_comments(text)
     pieces: list[str] = []
     place = 0
-    for position in sorted({name.start - start for name in column_references(node) if name.start >= start}):
+    for position in sorted({name.start - len(_SELECT) for name in column_references(_parsed(text)) if name.start >= 0}):
         found = _IDENTIFIER.match(text, position)
         if found is None or position < place:
             continue
@@ -100,26 +101,6 @@ def renamed_text(text: str, old: str, new: str) -> str:
     return "".join((*pieces, text[place:]))
 
 
-def first_name_offset(node: tree.Node, text: str) -> int:
-    """Where the text began in its statement: the place of its first column name less that name's place in the text.
-
-    The first identifier of the text that is spelled like the name is it, unless it stands inside a string or is a function
-    of the same name; then nothing is quoted.
-    """
-    names = sorted((name for name in column_references(node) if name.start >= 0), key=lambda name: name.start)
-    if not names:
-        return 0
-    first = names[0]
-    for found in _PIECES.finditer(text):
-        word = found["word"]
-        if word is None:
-            continue
-        plain = word[1:-1].replace('""', '"') if word[0] == '"' else word.lower()
-        if plain == first.parts[0] and text[found.end() :].lstrip()[:1] != "(":
-            return first.start - found.start()
-    return first.start + len(text)
-
-
 def column_references(node: Any) -> list[tree.Name]:
     found: list[tree.Name] = []
     stack: list[Any] = [node]
@@ -142,13 +123,12 @@ def _without_outer_parentheses(text: str) -> str:
 
 
 def _closes_last(text: str) -> bool:
-    """Whether the first parenthesis is closed by the last one."""
+    """Return whether the first parenthesis is closed by the last character. Those in names and comments do not count."""
+    (cursor,) = cursors(text)
     depth = 0
-    for char in text[:-1]:
-        depth += (char == "(") - (char == ")")
-        if depth == 0:
-            return False
-    return True
+    while depth := depth + (cursor.key == "(") - (cursor.key == ")"):
+        cursor.advance()
+    return cursor.start == len(text) - 1
 
 
 @functools.lru_cache(maxsize=4096)

@@ -7,11 +7,13 @@ from collections.abc import Mapping
 from cratepy.errors import OperationOnInaccessibleRelation
 from cratepy.model.catalog_objects import user_type
 from cratepy.model.expressions import Literal
-from cratepy.model.names import SYSTEM_SCHEMAS, quoted_name
+from cratepy.model.names import SYSTEM_SCHEMAS, quote_identifier, quoted_name
 from cratepy.model.plan import ShowPlan
 from cratepy.model.relations import OutputColumn, Values
 from cratepy.model.schema import ColumnDefinition, SettingValue, TableDefinition
 from cratepy.model.search import IndexDefinition, part_path
+from cratepy.model.sql_text import quote_literal, strip_line_comments
+from cratepy.model.subcolumns import split_path
 from cratepy.model.types import TEXT, DataType, Field
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.queries import analyze_query
@@ -111,7 +113,7 @@ def _quoted_key(table: TableDefinition, name: str) -> str:
 def create_table_text(table: TableDefinition) -> str:
     """The statement that would make the table, as CrateDB formats it."""
     part_indexes = {index.name: index for index in table.indexes if index.columns == (index.name,)}
-    rules = {part.path: f" DEFAULT {part.sql}" for part in table.part_defaults}
+    rules = {part.path: f" DEFAULT {strip_line_comments(part.sql)}" for part in table.part_defaults}
     for path in table.required_parts:
         rules[path] = rules.get(path, "") + " NOT NULL"
     elements = [_column_text(column, part_indexes, rules) for column in table.columns]
@@ -119,7 +121,9 @@ def create_table_text(table: TableDefinition) -> str:
         name = f"CONSTRAINT {quoted_name(table.primary_key_name)} " if table.primary_key_name else ""
         elements.append(f"{name}PRIMARY KEY ({', '.join(_quoted_key(table, column) for column in table.primary_key)})")
     elements += [_index_text(index) for index in table.indexes if index.name not in part_indexes]
-    elements += [f"CONSTRAINT {check.name} CHECK({check.sql})" for check in table.checks]
+    elements += [
+        f"CONSTRAINT {quote_identifier(check.name)} CHECK({strip_line_comments(check.sql)})" for check in table.checks
+    ]
     inner = ",\n".join(f"   {element}" for element in elements)
     clustered = f"CLUSTERED BY ({_quoted_key(table, table.clustered_by)})" if table.clustered_by else "CLUSTERED"
     settings: dict[str, SettingValue] = {
@@ -136,25 +140,25 @@ def create_table_text(table: TableDefinition) -> str:
 
 
 def _setting_name(name: str) -> str:
-    return f'"{name}"' if "." in name else name
+    return name if name.isidentifier() and name.islower() else quoted_name(name)
 
 
 def _setting_text(value: SettingValue) -> str:
     if isinstance(value, bool):
         return str(value).lower()
-    return f"'{value}'" if isinstance(value, str) else str(value)
+    return quote_literal(value) if isinstance(value, str) else str(value)
 
 
 def _index_text(index: IndexDefinition) -> str:
     columns = ", ".join(_quoted_path(column) for column in index.columns)
     text = f"INDEX {quoted_name(index.name)} USING {index.method.upper()} ({columns})"
-    return text if index.analyzer is None else f"{text} WITH (\n      analyzer = '{index.analyzer}'\n   )"
+    return text if index.analyzer is None else f"{text} WITH (\n      analyzer = {quote_literal(index.analyzer)}\n   )"
 
 
 def _quoted_path(path: str) -> str:
     """``o['a']`` as ``"o"['a']``."""
-    name, bracket, parts = path.partition("[")
-    return f"{quoted_name(name)}{bracket}{parts}"
+    name, keys = split_path(path)
+    return part_path(quoted_name(name), *keys)
 
 
 def _column_text(
@@ -162,9 +166,9 @@ def _column_text(
 ) -> str:
     text = f"{quoted_name(column.name)} {type_text(column.type, 1, column.name, part_indexes, rules)}"
     if column.default_sql is not None:
-        text += f" DEFAULT {column.default_sql}"
+        text += f" DEFAULT {strip_line_comments(column.default_sql)}"
     if column.generated_sql is not None:
-        text += f" GENERATED ALWAYS AS {column.generated_sql}"
+        text += f" GENERATED ALWAYS AS {strip_line_comments(column.generated_sql)}"
     if column.identity is not None:
         when, of = "ALWAYS" if column.identity.kind == "always" else "BY DEFAULT", column.identity.options
         text += f" GENERATED {when} AS IDENTITY"
@@ -174,11 +178,13 @@ def _column_text(
     if column.index == "off":
         text += " INDEX OFF"
     elif column.index == "fulltext":
-        text += f" INDEX USING FULLTEXT WITH (\n      analyzer = '{column.analyzer}'\n   )"
+        text += f" INDEX USING FULLTEXT WITH (\n      analyzer = {quote_literal(str(column.analyzer))}\n   )"
     elif column.type.kind == "geo_shape" and column.index != "plain":
         text += f" INDEX USING {column.index.upper()}"
         if column.index_options:
-            options = ",\n".join(f"      {name} = {_setting_text(value)}" for name, value in column.index_options)
+            options = ",\n".join(
+                f"      {_setting_name(name)} = {_setting_text(value)}" for name, value in column.index_options
+            )
             text += f" WITH (\n{options}\n   )"
     if not column.has_columnstore:
         text += " STORAGE WITH (\n      columnstore = false\n   )"
@@ -225,4 +231,4 @@ def _part_text(
     if index is None:
         return text
     pad = "   " * depth
-    return f"{text} INDEX USING FULLTEXT WITH (\n{pad}   analyzer = '{index.analyzer}'\n{pad})"
+    return f"{text} INDEX USING FULLTEXT WITH (\n{pad}   analyzer = {quote_literal(str(index.analyzer))}\n{pad})"

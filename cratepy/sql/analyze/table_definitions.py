@@ -42,7 +42,7 @@ from cratepy.sql.analyze.like_tables import like_definition
 from cratepy.sql.analyze.part_rules import part_checks, part_defaults, required_parts
 from cratepy.sql.analyze.partition_clause import check_partition_column
 from cratepy.sql.analyze.queries import analyze_query, as_types
-from cratepy.sql.analyze.schema_text import first_name_offset, stored_text, table_scope
+from cratepy.sql.analyze.schema_text import stored_text, table_scope
 from cratepy.sql.analyze.scope import Scope
 from cratepy.sql.analyze.sequences import drawn_from, identity_of
 from cratepy.sql.analyze.settings import constant, table_settings
@@ -191,7 +191,7 @@ def default_text(context: Context, name: str, default: tuple[tree.Node, str], ki
             f"Maybe you wanted to use a string literal with single quotes instead: '{column}'"
         ) from error
     cast_to(context, expression, kind)
-    return stored_text(context, node, text, 0)
+    return stored_text(context, text)
 
 
 def _checks(
@@ -223,7 +223,7 @@ def check_constraints(
                     f"CHECK constraint on column `{column}` cannot refer to column `{part.name}`. "
                     "Use full path to refer to a sub-column or a table check constraint instead"
                 )
-        sql = stored_text(context, tree_node, text, first_name_offset(tree_node, text))
+        sql = stored_text(context, text)
         found.append(CheckConstraint(name or _check_name(definition.name, column, sql), sql))
     names = [check.name for check in found]
     for name in names:

@@ -1,0 +1,31 @@
+"""Prepares stored SQL and values for being printed inside a statement that may be run again."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from cratepy.model.masking import masked
+
+_QUOTED_OR_COMMENT: Final = re.compile(
+    r"""(?P<comment>--[^\r\n]*)|/\*.*?\*/|[eE]'(?:[^'\\]|\\.|'')*+'|'[^']*+'|"[^"]*+"|"""
+    r"\$(?P<tag>(?:[^\W\d]\w*)?)\$.*?\$(?P=tag)\$|[\w$]+",
+    re.DOTALL,
+)
+
+
+def quote_literal(text: str) -> str:
+    """Return the text as a string literal."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+def strip_line_comments(sql: str) -> str:
+    """Return stored SQL without ``--`` comments. One at its end would swallow what is printed after it."""
+    if "--" not in sql:
+        return sql
+    return _QUOTED_OR_COMMENT.sub(lambda piece: "" if piece["comment"] else piece[0], sql).rstrip()
+
+
+def show_view_query(sql: str) -> str:
+    """Return a view's query for the catalog. Its readers do not get the credentials with which it reads files."""
+    return strip_line_comments(masked(sql) if "read_" in sql.lower() else sql)
