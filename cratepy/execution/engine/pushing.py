@@ -351,9 +351,10 @@ def _within(number: Column, limit: Limit) -> Expression:
     offset = zero if limit.offset is None else Call("coalesce", (limit.offset, zero), BIGINT)
     conditions: list[Expression] = [Call("op_>", (number, offset), BOOLEAN)]
     if limit.count is not None:
-        last = Call("op_+", (offset, limit.count), BIGINT)
+        # The sum of offset and count could overflow.
+        position = Call("op_-", (number, offset), BIGINT)
         no_count = Call("op_isnull", (limit.count,), BOOLEAN)
-        conditions.append(Call("op_or", (no_count, Call("op_<=", (number, last), BOOLEAN)), BOOLEAN))
+        conditions.append(Call("op_or", (no_count, Call("op_<=", (position, limit.count), BOOLEAN)), BOOLEAN))
     return conjunction(conditions)
 
 

@@ -55,9 +55,9 @@ def has_repeated_part(relation: Relation) -> bool:
 
 
 def limit_end(limit: Limit, context: StatementContext) -> int | None:
-    """Its count plus its offset; None if it has no count."""
+    """Its count plus its offset, as far as a bigint goes; None if it has no count."""
     count, offset = (value_of(one, NO_COLUMNS, context) if one else None for one in (limit.count, limit.offset))
-    return None if count is None else count + (offset or 0)
+    return None if count is None else min(count + (offset or 0), 2**63 - 1)
 
 
 def largest_id(relation: Relation) -> int:

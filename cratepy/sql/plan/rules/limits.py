@@ -8,6 +8,8 @@ limit) stays NULL through the addition. Behaviour after CrateDB's ``MoveLimitBen
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from cratepy.model.expressions import Call, Cast, Column, Expression, Literal
@@ -25,19 +27,24 @@ from cratepy.model.types import BIGINT
 from cratepy.sql.plan.rules.filters import nothing
 from cratepy.sql.plan.walk import map_keys, map_relations, reference, substitute
 
+_BIGINT_MAX: Final = 2**63 - 1
+
 
 def rows_wanted(limit: Limit) -> Expression | None:
-    """How many rows a limit reads at most: count + offset; None if there is no count."""
+    """How many rows a limit reads at most: count + offset; None if there is no count, or no table has so many rows."""
     count, offset = limit.count, limit.offset
     if count is None or (isinstance(count, Literal) and count.value is None):
         return None
     if offset is None or (isinstance(offset, Literal) and not offset.value):
         return count
     if isinstance(count, Literal) and isinstance(offset, Literal):
-        return Literal(count.value + offset.value, BIGINT)
-    # A NULL offset is none, so the sum must not become NULL with it.
-    known = Call("coalesce", (offset, Literal(0, offset.type)), offset.type)
-    return Call("op_+", (_as_bigint(count), _as_bigint(known)), BIGINT)
+        return Literal(count.value + offset.value, BIGINT) if count.value + offset.value <= _BIGINT_MAX else None
+    # A NULL offset is none, so the sum must not become NULL with it. Nor may it overflow: clients send the largest bigint
+    # as the count to ask for all rows.
+    count, zero = _as_bigint(count), Literal(0, BIGINT)
+    room = Call("op_-", (Literal(_BIGINT_MAX, BIGINT), Call("greatest", (count, zero), BIGINT)), BIGINT)
+    skipped = Call("least", (Call("coalesce", (_as_bigint(offset), zero), BIGINT), room), BIGINT)
+    return Call("op_+", (count, skipped), BIGINT)
 
 
 def _as_bigint(expression: Expression) -> Expression:
