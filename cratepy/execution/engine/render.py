@@ -29,7 +29,15 @@ from cratepy.execution.engine.aggregation import aggregate, window
 from cratepy.execution.engine.expressions import Text, conditions_text, joined, opaque, render, set_call, sort_keys
 from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
-from cratepy.execution.engine.trees import column_of, constant_columns, largest_id, nodes, passing, with_key_columns
+from cratepy.execution.engine.trees import (
+    column_of,
+    constant_columns,
+    largest_id,
+    nodes,
+    passing,
+    with_key_columns,
+    with_order_columns,
+)
 from cratepy.execution.engine.window_groups import group_by_sort
 from cratepy.execution.engine.window_memory import input_check
 from cratepy.functions.engine_casts import arrow_cast
@@ -240,7 +248,7 @@ class Renderer:
             case Join():
                 return self._join(relation)
             case Sort():
-                return self._sort(self._select(relation.child), relation.keys)
+                return self._sort(self._sort_input(relation.child), relation.keys)
             case Limit():
                 return self._limit(self._select(relation.child), relation)
             case SetOperation():
@@ -251,6 +259,15 @@ class Renderer:
                 raise AssertionError(f"{type(relation).__name__} was left in the tree")
             case _:
                 assert_never(relation)
+
+    def _sort_input(self, relation: Relation) -> _Select:
+        """Renders the input of an operator that sorts.
+
+        The engine would move the sort into joins and unions, drop it where a key is constant, and refuse its own plan.
+        """
+        select = self._select(relation)
+        select.exposes_order |= any(isinstance(node, Join | SetOperation) for node in nodes(relation))
+        return select
 
     def _filter(self, select: _Select, predicate: Expression) -> _Select:
         if select.items is not None or select.is_limited:
@@ -304,7 +321,9 @@ class Renderer:
         return int(value)
 
     def _aggregation(self, relation: Aggregation) -> _Select:
-        child = self._unordered(self._select(relation.child))
+        relation = with_order_columns(relation, self._column_ids)
+        is_sorted = any(isinstance(i.expression, Aggregate) and i.expression.order_by for i in relation.aggregates)
+        child = self._unordered(self._sort_input(relation.child) if is_sorted else self._select(relation.child))
         if child.items is not None:
             child = self._wrapped(child)
         if not relation.keys and any(isinstance(n, Aggregation) and not n.keys for n in nodes(relation.child)):
@@ -335,7 +354,7 @@ class Renderer:
         """Renders one SELECT for each sort that the windows need."""
         columns = output_columns(relation)
         relation = with_key_columns(relation, self._column_ids)
-        rows = self._wrapped(self._hide_order(self._select(relation.child)))
+        rows = self._wrapped(self._hide_order(self._sort_input(relation.child)))
         source, shown = rows.source, _opaque_columns(rows)
         if check := input_check(relation, self._guard.rows_max(relation.child), self._text):
             # Below the limit it would count rows that filters and joins drop.

@@ -5,6 +5,7 @@ In: relations. Out: what is in them, or the same tree with other expressions. Sh
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import assert_never
 
@@ -12,7 +13,7 @@ import msgspec
 
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, subexpressions, value_of
 from cratepy.functions.registry import window_of
-from cratepy.model.expressions import TRUE, Call, Column, Expression, OuterColumn, Window
+from cratepy.model.expressions import TRUE, Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
     Aggregation,
@@ -197,6 +198,33 @@ def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowC
         return WindowCalculation(relation.child, tuple(items))
     child = Project(relation.child, (*passing(output_columns(relation.child)), *made.values()))
     return WindowCalculation(child, tuple(items))
+
+
+def with_order_columns(relation: Aggregation, ids: Iterator[int]) -> Aggregation:
+    """Computes the sort keys of ordered aggregates below the aggregation, with a column of its own for each position.
+
+    The engine cannot merge the partial results of an aggregate if two of its keys are the same, even if they only become the
+    same when it simplifies them. The keys of a DISTINCT aggregate stay, because they have to read like its argument.
+    """
+    made: dict[tuple[int, bytes], Item] = {}
+
+    def beneath(position: int, key: SortKey) -> SortKey:
+        name = (position, msgspec.msgpack.encode(key.expression))
+        if name not in made:
+            made[name] = Item(next(ids), "", key.expression)
+        return msgspec.structs.replace(key, expression=Column(made[name].id, "", key.expression.type))
+
+    items = []
+    for item in relation.aggregates:
+        call = item.expression
+        assert isinstance(call, Aggregate)
+        if call.order_by and not call.is_distinct:
+            call = msgspec.structs.replace(call, order_by=tuple(itertools.starmap(beneath, enumerate(call.order_by))))
+        items.append(Item(item.id, item.name, call))
+    if not made:
+        return relation
+    child = Project(relation.child, (*passing(output_columns(relation.child)), *made.values()))
+    return msgspec.structs.replace(relation, child=child, aggregates=tuple(items))
 
 
 def passing(columns: tuple[OutputColumn, ...]) -> tuple[Item, ...]:
