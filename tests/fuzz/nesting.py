@@ -129,6 +129,9 @@ class NestedQueries:
         source, bound = self._source(depth)
         keys = self.chance.sample(tuple(COLUMNS), self.chance.choice((1, 1, 2)))
         values = {name: self._aggregate(COLUMNS[name]) for name in _VALUE_COLUMNS if name not in keys}
+        if self.chance.random() < 0.15:
+            values = {name: self._aggregate(COLUMNS[name]) for name in _VALUE_COLUMNS} | {"id": "coalesce(max(id), 0)"}
+            return Rows(f"SELECT {_items(values, can_shrink=False)} FROM {source}", bound)
         if "id" not in keys:
             values["id"] = f"{self.chance.choice(('min', 'max'))}(id)"
         tail = optional(f" ORDER BY {self._output_order()}{self._limit()}") if self.chance.random() < 0.4 else ""
@@ -329,6 +332,7 @@ class NestedQueries:
                 f"{name} {symbol} {self._constant(kind)}",
                 f"{name} {symbol} {self._constant(kind)}",
                 f"{name} {symbol} {self._expression(kind)}",
+                f"{name} BETWEEN {(bound := self._constant(kind))} AND {bound}",
                 f"{name} IS {self.chance.choice(('', 'NOT ', 'NOT '))}NULL",
                 f"{name} IN ({', '.join(self._constant(kind) for _ in range(self.chance.choice((2, 5))))})",
             )

@@ -31,7 +31,7 @@ from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.trees import (
     column_of,
-    constant_columns,
+    key_columns,
     largest_id,
     nodes,
     passing,
@@ -134,10 +134,14 @@ class Renderer:
         self._guard = guard
         self._aliases = 0
         self._column_ids: Iterator[int] = iter(())
+        #: The columns whose being constant matters to the engine's plan; computed only if there is an outer join.
+        self._key_columns: set[int] = set()
         self._recursive: dict[str, tuple[str, tuple[OutputColumn, ...]]] = {}
 
     def sql(self, relation: Relation) -> str:
         self._column_ids = _unused_ids(relation)
+        if any(isinstance(node, Join) and _padded_sides(node) for node in nodes(relation)):
+            self._key_columns = key_columns(relation, merges_joins=self._gathers_sides)
         select, wanted = self._select(relation), output_columns(relation)
         if select.whole and select.is_plain and not select.is_filtered and select.columns == wanted:
             return select.whole
@@ -218,7 +222,7 @@ class Renderer:
         """
         rows = self._wrapped(self._hide_order(replace(select, offset=0)))
         number = f"c{next(self._column_ids)}"
-        shown = [f"c{column.id}" for column in select.columns]
+        shown = _opaque_columns(rows)
         shown.append(f"row_number() OVER (ORDER BY {sort_keys(rows.order, self._text)}) AS {number}")
         source = f"(SELECT {', '.join(shown)} FROM {rows.source}) AS {self._alias()}"
         # The limit keeps conditions of the blocks around it from being tested on the skipped rows.
@@ -270,7 +274,8 @@ class Renderer:
         return select
 
     def _filter(self, select: _Select, predicate: Expression) -> _Select:
-        if select.items is not None or select.is_limited:
+        select = self._hide_order(select)
+        if select.items is not None:
             select = self._wrapped(select)
         select.conditions.extend(operands(predicate, "op_and"))
         return select
@@ -379,8 +384,8 @@ class Renderer:
 
     def _join(self, relation: Join) -> _Select:
         checks = self._guard.checks(relation)
-        left = self._side(relation.left, checks.left, hides_constants=relation.kind in ("right", "full"))
-        right = self._side(relation.right, checks.right, hides_constants=relation.kind in ("left", "full"))
+        left = self._side(relation.left, checks.left, hides_computed=relation.kind in ("right", "full"))
+        right = self._side(relation.right, checks.right, hides_computed=relation.kind in ("left", "full"))
         columns = output_columns(relation)
         conditions = [check for check in (checks.pairs,) if check is not None]
         if relation.condition is not None:
@@ -407,9 +412,13 @@ class Renderer:
                 "OR",
             )
             joined_rows = f"SELECT {shown} FROM ({joined_rows} LIMIT {_ALL_ROWS}) AS {self._alias()} WHERE {always}"
+        # The engine believes that a constant of one side is still constant after the join has put NULLs between its values.
+        padded = {column.id for side in _padded_sides(relation) for column in output_columns(side)}
+        if hidden := padded & self._key_columns:
+            joined_rows = f"SELECT {_hide_constants(columns, hidden)} FROM ({joined_rows}) AS {self._alias()}"
         return _Select(source=f"({joined_rows}) AS {self._alias()}", columns=columns, exposes_order=self._gathers_sides)
 
-    def _side(self, relation: Relation, check: str | None = None, *, hides_constants: bool = False) -> str:
+    def _side(self, relation: Relation, check: str | None = None, *, hides_computed: bool = False) -> str:
         select = self._unordered(self._select(relation))
         if check is not None:
             if not select.is_plain:
@@ -418,24 +427,18 @@ class Renderer:
         if self._gathers_sides:
             select.count = _ALL_ROWS
         source = self._nested(select)
-        hidden = set(constant_columns(relation)) if hides_constants else set()
-        if hides_constants and self._gathers_sides:
-            # A merge join with a further condition fails on NULLs in a column that had none before the join, a count say.
-            read = {column.id for node in nodes(relation) if isinstance(node, ExchangeInput) for column in node.columns}
-            hidden |= {column.id for column in output_columns(relation)} - read
-        if not hidden:
+        if not (hides_computed and self._gathers_sides):
             return source
-        # The engine does not sort by constants, not even where the join puts NULLs between them; random() hides that they are.
-        shown = (
-            f"CASE WHEN random() >= 0 THEN c{column.id} END AS c{column.id}" if column.id in hidden else f"c{column.id}"
-            for column in output_columns(relation)
-        )
-        return f"(SELECT {', '.join(shown)} FROM {source}) AS {self._alias()}"
+        # A merge join with a further condition fails on NULLs in a column that had none before the join, a count say.
+        read = {column.id for node in nodes(relation) if isinstance(node, ExchangeInput) for column in node.columns}
+        columns = output_columns(relation)
+        hidden = {column.id for column in columns} - read
+        return f"(SELECT {_hide_constants(columns, hidden)} FROM {source}) AS {self._alias()}" if hidden else source
 
     def _set_operation(self, relation: SetOperation) -> _Select:
         # A merge join by keys that are constant is planned without their order, and then refused for lack of it.
-        is_merged = self._gathers_sides and relation.kind in ("intersect", "except")
-        parts = [self._renamed(child, relation.columns, hides_constants=is_merged) for child in relation.children]
+        is_merged = relation.kind in ("intersect", "except")
+        parts = [self._renamed(child, relation.columns, hides_computed=is_merged) for child in relation.children]
         word = f" {_SET_WORDS[relation.kind]} "
         # INTERSECT binds tighter than the others; brackets make the order ours.
         if relation.kind == "except":
@@ -454,8 +457,8 @@ class Renderer:
             sql = f"SELECT {shown or '1 AS none'} FROM ({sql}) AS {self._alias()}"
         return self._table(f"({sql}) AS {self._alias()}", relation.columns)
 
-    def _renamed(self, relation: Relation, columns: tuple[OutputColumn, ...], *, hides_constants: bool = False) -> str:
-        source = self._side(relation, hides_constants=hides_constants)
+    def _renamed(self, relation: Relation, columns: tuple[OutputColumn, ...], *, hides_computed: bool = False) -> str:
+        source = self._side(relation, hides_computed=hides_computed)
         pairs = zip(output_columns(relation), columns, strict=True)
         # The engine takes a union of branches that are sorted by one column and constant in the other for sorted by both.
         shown = ", ".join(f"{opaque(self._as_type(old, new))} AS c{new.id}" for old, new in pairs) or "1 AS none"
@@ -479,6 +482,20 @@ class Renderer:
         pairs = zip(columns, relation.columns, strict=True)
         shown = ", ".join(f"c{old.id} AS c{new.id}" for old, new in pairs)
         return self._table(f"(SELECT {shown} FROM {name}) AS {self._alias()}", relation.columns)
+
+
+def _padded_sides(join: Join) -> tuple[Relation, ...]:
+    """Returns the sides whose columns an outer join fills with NULLs for rows without a match."""
+    return {"left": (join.right,), "right": (join.left,), "full": (join.left, join.right)}.get(join.kind, ())
+
+
+def _hide_constants(columns: tuple[OutputColumn, ...], hidden: set[int]) -> str:
+    """Returns a select list of the columns, in which the engine takes the ``hidden`` ones for neither constant nor never NULL.
+
+    The condition is always true before ``random()`` is reached, so it costs less than a nanosecond for each row.
+    """
+    template = "CASE WHEN greatest({0}) IS NOT NULL OR least({0}) IS NULL OR random() < 0 THEN {0} END AS {0}"
+    return ", ".join((template if column.id in hidden else "{0}").format(f"c{column.id}") for column in columns)
 
 
 def _opaque_columns(select: _Select) -> list[str]:

@@ -71,6 +71,35 @@ def named_columns(relation: Relation) -> set[int]:
     return {part.id for one in expressions for part in subexpressions(one) if isinstance(part, Column)}
 
 
+def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:
+    """Returns the ids of the columns that rows are sorted or grouped by, and of those that such keys are computed from."""
+    found: set[int] = set()
+    for node in nodes(relation):
+        keys: list[Expression] = []
+        match node:
+            case Sort():
+                keys += expressions_of(node)
+            case Join() if merges_joins:
+                keys += expressions_of(node)
+            case Project():
+                keys += (item.expression for item in node.items if item.id in found)
+            case Aggregation():
+                keys += (item.expression for item in node.keys)
+                for call in (item.expression for item in node.aggregates):
+                    assert isinstance(call, Aggregate)
+                    keys += (*(key.expression for key in call.order_by), *(call.arguments if call.is_distinct else ()))
+                    # These become aggregates with an order when they are rendered.
+                    keys += call.arguments if call.function in ("min_by", "max_by") else ()
+            case WindowCalculation():
+                for window in (item.expression for item in node.items):
+                    assert isinstance(window, Window)
+                    keys += (*window.partition_by, *(key.expression for key in window.order_by))
+            case SetOperation() | RecursiveQuery():
+                keys += (column_of(column) for child in children(node) for column in output_columns(child))
+        found.update(part.id for key in keys for part in subexpressions(key) if isinstance(part, Column))
+    return found
+
+
 def expressions_of(relation: Relation) -> Iterator[Expression]:
     """The expressions of one operator."""
     match relation:
