@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
+from cratepy import limits
+from cratepy.errors import StatementTooComplex
 from cratepy.functions.parsing import Unparsable
 
 #: WKT word → (GeoJSON type, nesting of coordinates below the list of the word's own parentheses).
@@ -27,24 +29,30 @@ _TOKEN: Final = re.compile(r"\s*([A-Za-z]+|[(),]|[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE]
 
 def parse_wkt(text: str) -> dict[str, Any]:
     tokens = _tokens(text)
-    shape, rest = _shape(tokens, 0, text)
+    shape, rest = _shape(tokens, 0, text, 0)
     if rest != len(tokens):
         raise Unparsable(text)
     return shape
 
 
-def checked_shape(value: Any) -> dict[str, Any]:
-    """The object if it is a shape."""
+def checked_shape(value: Any, depth: int = 0) -> dict[str, Any]:
+    """The object if it is a shape. ``depth`` counts the collections around it."""
+    _check_depth(depth)
     if not isinstance(value, dict) or not isinstance(value.get("type"), str):
         raise Unparsable(str(value))
     kind = value["type"]
     if kind.lower() == "geometrycollection" and isinstance(value.get("geometries"), list):
-        return {**value, "geometries": [checked_shape(part) for part in value["geometries"]]}
+        return {**value, "geometries": [checked_shape(part, depth + 1) for part in value["geometries"]]}
     names = {name.lower(): name for name in _DEPTHS}
     name = names.get(kind.lower())
     if name is None:
         raise Unparsable(kind)
     return _closed({**value, "coordinates": _floats(value.get("coordinates"), _DEPTHS[name])}, name)
+
+
+def _check_depth(depth: int) -> None:
+    if depth > limits.OBJECT_DEPTH_MAX:
+        raise StatementTooComplex(f"A shape has more than {limits.OBJECT_DEPTH_MAX} collections inside of each other")
 
 
 def _closed(shape: dict[str, Any], name: str) -> dict[str, Any]:
@@ -87,10 +95,11 @@ def _tokens(text: str) -> list[str]:
     return tokens
 
 
-def _shape(tokens: list[str], position: int, text: str) -> tuple[dict[str, Any], int]:
+def _shape(tokens: list[str], position: int, text: str, collections: int) -> tuple[dict[str, Any], int]:
+    _check_depth(collections)
     word = tokens[position].upper() if position < len(tokens) else ""
     if word == "GEOMETRYCOLLECTION":
-        return _collection(tokens, position + 1, text)
+        return _collection(tokens, position + 1, text, collections + 1)
     if word not in _TYPES:
         raise Unparsable(text)
     name, depth = _TYPES[word]
@@ -102,11 +111,11 @@ def _shape(tokens: list[str], position: int, text: str) -> tuple[dict[str, Any],
     return _closed({"coordinates": coordinates, "type": name}, name), position
 
 
-def _collection(tokens: list[str], position: int, text: str) -> tuple[dict[str, Any], int]:
+def _collection(tokens: list[str], position: int, text: str, collections: int) -> tuple[dict[str, Any], int]:
     position = _expect(tokens, position, "(", text)
     parts = []
     while True:
-        part, position = _shape(tokens, position, text)
+        part, position = _shape(tokens, position, text, collections)
         parts.append(part)
         if position < len(tokens) and tokens[position] == ",":
             position += 1

@@ -21,6 +21,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, InternalError, NotJoined, ParsingError, Unauthorized, UnsupportedFeature
 from cratepy.execution.results import BulkItem, Result, runs_of
+from cratepy.functions.result_sizes import nested_too_deeply
 from cratepy.model.roles import Access
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
@@ -291,6 +292,9 @@ class HttpConnection:
         except CrateError as error:
             session.fail()
             self._fail(error, request, reply)
+        except RecursionError:
+            session.fail()
+            self._fail(nested_too_deeply("the statement"), request, reply)
         except Exception as error:  # the session edge: a bug ends its statement, not the server
             job = session.running_job_id or "none"
             _log.exception("statement failed unexpectedly, job %s", job)

@@ -35,6 +35,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.results import Result
+from cratepy.functions.result_sizes import nested_too_deeply
 from cratepy.model.plan import (
     CompiledStatement,
     CopyFromPlan,
@@ -172,6 +173,8 @@ class PostgresConnection:
             raise
         except CrateError as error:
             await self._fail(error, message)
+        except RecursionError:
+            await self._fail(nested_too_deeply("the statement"), message)
         except Exception:  # the session edge: a bug ends its statement, not the server
             job = self.session.running_job_id or "none"
             _log.exception("statement failed unexpectedly, job %s", job)

@@ -21,6 +21,7 @@ from cratepy.errors import (
     RowDivisionByZero,
     RowOverflow,
     SQLParseError,
+    StatementTooComplex,
 )
 from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.functions.result_sizes import batch_bytes_max
@@ -42,6 +43,11 @@ _PATTERNS: Final[tuple[tuple[re.Pattern[str], type[CrateError], str], ...]] = (
     ),
     (re.compile("[oO]verflow"), RowOverflow, "long overflow"),
     (re.compile("negative (substring length|count)"), SQLParseError, "negative substring length not allowed"),
+    (
+        re.compile("RecursionError|maximum recursion depth|Recursion level in Arrow|Max recursion depth"),
+        StatementTooComplex,
+        "A value or its type is nested too deeply for the engine",
+    ),
     (re.compile("more than one row"), CardinalityViolation, "Subquery returned more than 1 row when it shouldn't."),
 )
 _EXHAUSTED: Final = re.compile(

@@ -230,8 +230,8 @@ _CONVERTS: Final[dict[str, Convert]] = {
     "real": _real,
     "double precision": _double,
     "numeric": orjson.Fragment,
-    # Its numbers may have more than 64 bits.
-    "object": lambda value: orjson.Fragment(msgspec.json.encode(value)),
+    # Their numbers may have more than 64 bits, and they may be nested deeper than the 255 levels that orjson writes.
+    **dict.fromkeys(("object", "geo_shape"), lambda value: orjson.Fragment(msgspec.json.encode(value))),
     "interval": interval_text,
     "bit": lambda value: f"B'{value}'",
     "geo_point": lambda value: [_double(item) for item in value],
