@@ -124,7 +124,8 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
         **dict.fromkeys(PHYSICAL_RULES_DISABLED.values(), False),
         "execution.target_partitions": 2 if is_merging else kind.partitions,
         "execution.batch_size": kind.batch_rows,
-        "sql_parser.dialect": "PostgreSQL",
+        # The PostgreSQL dialect parses every function argument twice, which is exponential for nested calls.
+        "sql_parser.dialect": "Generic",
         "sql_parser.recursion_limit": _SQL_NESTING_MAX,
         "optimizer.enable_round_robin_repartition": kind.deals_batches,
         "optimizer.repartition_file_scans": kind.deals_batches,
