@@ -186,6 +186,24 @@ def nodes(expression: Expression) -> Iterator[Expression]:
             waiting.extend(reversed(parts(node)))
 
 
+def count_nodes(expression: Expression, *, up_to: int) -> int:
+    """Count the nodes of the expression, the literals of IN lists included, but stop once there are ``up_to``."""
+    count = 0
+    for node in nodes(expression):
+        count += 1 + (len(node.items) if isinstance(node, InList) and len(parts(node)) == 1 else 0)
+        if count >= up_to:
+            break
+    return count
+
+
+def depth_of(expression: Expression) -> int:
+    """Return the number of levels of the expression. A column has one."""
+    level, depth = [expression], 0
+    while level:
+        level, depth = [part for node in level for part in parts(node)], depth + 1
+    return depth
+
+
 def columns_of(*expressions: Expression) -> frozenset[int]:
     """Ids of the columns named (not those of an outer query)."""
     return frozenset(n.id for expression in expressions for n in nodes(expression) if isinstance(n, Column))

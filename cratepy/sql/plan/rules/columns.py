@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import msgspec
 
+from cratepy import limits
 from cratepy.model.expressions import Column, Literal, Parameter, SubqueryValue
 from cratepy.model.relations import (
     MATCH_SOURCE_PREFIX,
@@ -47,6 +48,7 @@ from cratepy.model.types import DataType
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import (
     columns_of,
+    depth_of,
     map_items,
     map_relations,
     nodes,
@@ -221,7 +223,7 @@ def _prune_set_operation(operation: SetOperation, needed: Ids) -> Relation:
 def merge_projects(relation: Relation) -> Relation:
     """A projection over a projection is one projection; one below an aggregation goes into it.
 
-    Unless that would compute something twice, or a volatile value at another time.
+    Unless that would compute something twice, or a volatile value at another time, or nest an expression very deeply.
     """
 
     def change(operator: Relation) -> Relation:
@@ -246,11 +248,16 @@ def _inlined(items: tuple[Item, ...], inner: tuple[Item, ...]) -> tuple[Item, ..
 
 def _may_inline(inner: tuple[Item, ...], outer: Sequence[Item]) -> bool:
     uses = Counter(n.id for item in outer for n in nodes(item.expression) if isinstance(n, Column))
-    return all(
-        isinstance(item.expression, Column | Literal | Parameter | SubqueryValue)
-        or (uses[item.id] <= 1 and not is_volatile(item.expression))
-        for item in inner
-    )
+    computed = [item for item in inner if not isinstance(item.expression, Column | Literal | Parameter | SubqueryValue)]
+    if any(uses[item.id] > 1 or is_volatile(item.expression) for item in computed):
+        return False
+    depths = {item.id: depth_of(item.expression) for item in computed}
+    for item in outer if computed else ():
+        added = max((depths.get(column_id, 1) for column_id in columns_of(item.expression)), default=1) - 1
+        depth = 1 if not added else depth_of(item.expression)
+        if depth > 1 and depth + added > limits.MERGED_EXPRESSION_DEPTH_MAX:
+            return False
+    return True
 
 
 def remove_redundant_projects(relation: Relation) -> Relation:

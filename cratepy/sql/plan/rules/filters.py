@@ -7,11 +7,12 @@ not evaluate them). Behaviour after CrateDB's ``MoveFilterBeneath*``, ``MergeFil
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 
+from cratepy import limits
 from cratepy.functions.failing import may_fail
 from cratepy.model.expressions import (
     TRUE,
@@ -47,8 +48,11 @@ from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
+    count_nodes,
+    depth_of,
     is_constant,
     is_false,
+    nodes,
     outer_columns_of,
     output_ids,
     reference,
@@ -108,19 +112,46 @@ def _push_some(relation: Relation, predicates: Predicates, movable: Predicates) 
     """Push ``movable`` into the first child and keep the others above."""
     first, *others = children(relation)
     below = [_push(first, movable), *(_push(other, []) for other in others)]
-    return _filtered(with_children(relation, below), [p for p in predicates if p not in movable])
+    return _filtered(with_children(relation, below), _without(predicates, movable))
+
+
+def _without(predicates: Predicates, removed: Predicates) -> list[Expression]:
+    """Return the predicates that are not among ``removed``. Identity is compared, so that the cost is linear."""
+    identities = set(map(id, removed))
+    return [predicate for predicate in predicates if id(predicate) not in identities]
 
 
 def _push_project(project: Project, predicates: Predicates) -> Relation:
     values = {item.id: item.expression for item in project.items}
-    below: list[tuple[Expression, Expression]] = []
-    above: list[tuple[Expression, Expression]] = []
+    below: list[Expression] = []
+    above: list[Expression] = []
     for predicate in predicates:
-        moved = substitute(predicate, values)
-        (below if _is_movable(moved) else above).append((predicate, moved))
-    child = _push(project.child, [moved for _, moved in below])
+        moved = _rewrite_over(predicate, values)
+        if moved is None:
+            above.append(predicate)
+        else:
+            below.append(moved)
+    child = _push(project.child, below)
     new = project if child is project.child else msgspec.structs.replace(project, child=child)
-    return _filtered(new, [predicate for predicate, _ in above])
+    return _filtered(new, above)
+
+
+def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Expression | None:
+    """Return the predicate with its columns replaced by what computes them, or None if it has to stay above them.
+
+    It stays if it would grow much: through a chain of projections like ``x + x`` it would double at each one.
+    """
+    used = [values[node.id] for node in nodes(predicate) if isinstance(node, Column) and node.id in values]
+    computed = [value for value in used if not isinstance(value, Column | Literal)]
+    room = limits.COPIED_NODES_MAX
+    for value in computed:
+        room -= count_nodes(value, up_to=room + 2) - 1
+        if room < 0:
+            return None
+    moved = substitute(predicate, values)
+    if computed and depth_of(moved) > limits.MERGED_EXPRESSION_DEPTH_MAX:
+        return None
+    return moved if _is_movable(moved) else None
 
 
 def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relation:
@@ -129,8 +160,8 @@ def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relat
     movable: list[Expression] = []
     above: list[Expression] = []
     for predicate in predicates:
-        moved = substitute(predicate, keys)
-        if keys and columns_of(predicate) <= keys.keys() and _is_movable(moved):
+        moved = _rewrite_over(predicate, keys) if keys and columns_of(predicate) <= keys.keys() else None
+        if moved is not None:
             movable.append(moved)
         else:
             above.append(predicate)
@@ -176,7 +207,7 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
         above = [p for p in predicates if not columns_of(p) <= right_ids]
     else:
         above = list(predicates)
-    moved = [p for p in predicates if p not in above]
+    moved = _without(predicates, above)
     to_left, to_right = ([], moved) if join.kind == "right" else (moved, [])
     if join.kind == "semi":
         # Only for rows with a match: there a condition of the join says the same as a filter above it.
@@ -188,9 +219,9 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
         is_movable = _is_movable(predicate) and not (has_match and may_fail(predicate))
         # The condition may shrink a side only if its unmatched rows are not part of the answer.
         if is_movable and join.kind in _LEFT_SHRINKS and columns_of(predicate) <= left_ids:
-            to_left = [*to_left, predicate]
+            to_left.append(predicate)
         elif is_movable and join.kind in _RIGHT_SHRINKS and columns_of(predicate) <= right_ids:
-            to_right = [*to_right, predicate]
+            to_right.append(predicate)
         else:
             keep.append(predicate)
     # What is asked of one side of an equality holds for the other, where only matching rows of it count.
