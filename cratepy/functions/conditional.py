@@ -12,6 +12,7 @@ from typing import Any, Final
 from cratepy.functions.operators import compared
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.values import order_key
+from cratepy.model.expressions import BIND, BOUND_OPERAND
 from cratepy.model.types import DataType
 
 
@@ -37,6 +38,10 @@ def _extreme_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], 
 
 def _if(condition: bool | None, value: Any, default: Any = None) -> Any:
     return value if condition else default
+
+
+def _computed_by_evaluator(*_values: Any) -> Any:
+    raise AssertionError("bound operands are computed by functions.evaluate")
 
 
 def _native_extreme(name: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
@@ -90,6 +95,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         takes_null=True,
         doc="the second argument if the condition is true, else the third",
     ),
+    # No statement can call these two, since they have no signatures. Being costly keeps an operand from being folded.
+    Declaration(name=BIND, signatures=(), row=_computed_by_evaluator, takes_null=True),
+    Declaration(name=BOUND_OPERAND, signatures=(), row=_computed_by_evaluator, is_costly=True),
     Declaration(
         name="case",
         signatures=signatures("boolean...,T... -> T"),

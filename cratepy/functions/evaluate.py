@@ -8,6 +8,7 @@ Constants, folding and small batches come here, in microseconds; the vectorised 
 from __future__ import annotations
 
 import functools
+from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, assert_never
 
@@ -17,6 +18,8 @@ from cratepy.functions.operators import any_of, compared
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.signatures import Declaration
 from cratepy.model.expressions import (
+    BIND,
+    BOUND_OPERAND,
     Aggregate,
     Call,
     Case,
@@ -37,6 +40,8 @@ Row = Mapping[int, Any]
 #: The row of an expression without columns.
 NO_COLUMNS: Final[Row] = {}
 _ROW_FUNCTIONS_CACHED: Final = 4096
+#: The key under which a row holds the values of bound operands. No column has this id.
+OPERANDS_KEY: Final = -(2**62)
 
 
 def value_of(expression: Expression, row: Row, context: StatementContext) -> Any:
@@ -90,6 +95,11 @@ def _call(expression: Call, row: Row, context: StatementContext) -> Any:
         condition, *values = expression.arguments
         chosen = values[:1] if value_of(condition, row, context) is True else values[1:]
         return value_of(chosen[0], row, context) if chosen else None
+    if function == BIND:
+        values = [value_of(operand, row, context) for operand in expression.arguments[:-1]]
+        return value_of(expression.arguments[-1], ChainMap({OPERANDS_KEY: values}, row), context)  # type: ignore[arg-type]
+    if function == BOUND_OPERAND:
+        return row[OPERANDS_KEY][value_of(expression.arguments[0], row, context)]
     declaration = declaration_of(function)
     arguments = [value_of(argument, row, context) for argument in expression.arguments]
     if not declaration.takes_null and None in arguments:
@@ -128,9 +138,14 @@ def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -
 
 def subexpressions(expression: Expression) -> Iterator[Expression]:
     """The expression and everything in it."""
-    yield expression
-    for child in children(expression):
-        yield from subexpressions(child)
+    waiting = [expression]
+    while waiting:
+        part = waiting.pop()
+        yield part
+        if type(part) is Call:
+            waiting.extend(reversed(part.arguments))
+        elif type(part) is not Column and type(part) is not Literal:
+            waiting.extend(reversed(children(part)))
 
 
 def children(expression: Expression) -> tuple[Expression, ...]:

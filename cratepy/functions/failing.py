@@ -10,8 +10,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cratepy.functions.evaluate import children, has_columns
-from cratepy.model.expressions import Call, Case, Cast, Column, Expression, InList, Literal
+from cratepy.functions.evaluate import children
+from cratepy.model.expressions import (
+    BIND,
+    BOUND_OPERAND,
+    Aggregate,
+    Call,
+    Case,
+    Cast,
+    Column,
+    Expression,
+    InList,
+    Literal,
+    OuterColumn,
+    Window,
+)
 from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
@@ -46,12 +59,30 @@ _TRUNCATIONS: Final = frozenset({"second", "minute", "hour", "day", "week", "mon
 def may_fail(expression: Expression, is_bad_constant: Callable[[Expression], bool] = lambda _: False) -> bool:
     """Whether the expression can raise for some row. Constants are judged by ``is_bad_constant``: most are computed
     once, before the rows."""
+    depends_on_row, can_raise = _judge(expression, is_bad_constant)
+    return can_raise if depends_on_row else not isinstance(expression, Literal) and is_bad_constant(expression)
+
+
+def _judge(expression: Expression, is_bad_constant: Callable[[Expression], bool]) -> tuple[bool, bool]:
+    """Return whether the expression depends on the row and, if so, whether it can raise. Each node is visited once."""
     if isinstance(expression, Literal | Column):
-        return False
-    if not has_columns(expression):
-        return is_bad_constant(expression)
-    if any(may_fail(part, is_bad_constant) for part in children(expression)):
-        return True
+        return isinstance(expression, Column), False
+    if isinstance(expression, Call) and expression.function == BOUND_OPERAND:
+        return True, False
+    depends_on_row = isinstance(expression, OuterColumn | Aggregate | Window)
+    constants: list[Expression] = []
+    for part in children(expression):
+        part_depends, part_raises = _judge(part, is_bad_constant)
+        if part_raises:
+            return True, True
+        depends_on_row |= part_depends
+        if not part_depends and not isinstance(part, Literal):
+            constants.append(part)
+    return depends_on_row, depends_on_row and (_is_partial(expression) or any(map(is_bad_constant, constants)))
+
+
+def _is_partial(expression: Expression) -> bool:
+    """Whether the node itself can raise, whatever its arguments do."""
     match expression:
         case Cast():
             return not expression.is_try and not _is_total_cast(expression.argument.type, expression.type)
@@ -79,7 +110,7 @@ def _is_total_cast(source: DataType, target: DataType) -> bool:
 
 def _is_total_call(call: Call) -> bool:
     name, arguments = call.function, call.arguments
-    if name in TOTAL_FUNCTIONS:
+    if name in TOTAL_FUNCTIONS or name == BIND:
         return True
     if name in _TOTAL_OF_FLOATS and all(argument.type.kind in _FLOATS for argument in arguments):
         return True

@@ -11,11 +11,12 @@ op_isnull op_is_distinct_from op_any_= …`` (the list is ``functions.operators`
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 import msgspec
 
-from cratepy.model.types import BOOLEAN, DataType
+from cratepy.model.types import BOOLEAN, INTEGER, DataType
 
 
 class Literal(msgspec.Struct, frozen=True, tag_field="$", tag="lit"):
@@ -148,6 +149,17 @@ Expression = (
 
 TRUE = Literal(True, BOOLEAN)
 FALSE = Literal(False, BOOLEAN)
+
+#: ``_bind(operand, …, body)`` computes each operand once and has the value of the body.
+BIND: Final = "_bind"
+#: ``_operand(n)`` is the value of the n-th operand of the innermost ``_bind`` in whose body it stands.
+BOUND_OPERAND: Final = "_operand"
+
+
+def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression]) -> Call:
+    """Return an expression that computes each operand once. ``build`` makes its body from references to the operands."""
+    body = build([Call(BOUND_OPERAND, (Literal(place, INTEGER),), one.type) for place, one in enumerate(operands)])
+    return Call(BIND, (*operands, body), body.type)
 
 
 def operands(expression: Expression, function: str) -> list[Expression]:

@@ -1,6 +1,6 @@
 """Typed expressions as the engine's SQL text.
 
-In: an expression and the fragment's :class:`Text` (names of parameters, kernels). Out: SQL in DataFusion's PostgreSQL
+In: an expression and the fragment's :class:`Text` (names of parameters, kernels). Out: SQL in DataFusion's generic
 dialect, every constant typed, every cast written out, nothing left for the engine to guess. Constants are computed here
 in Python and travel as parameters (``$p1``), so that no value is ever quoted.
 
@@ -22,7 +22,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
-from cratepy.execution.engine.guarding import guarded_conditions, guarded_operands
+from cratepy.execution.engine.guarding import chain_as_case, guarded_conditions, guarded_operand, halves
 from cratepy.execution.engine.kernels import (
     Notes,
     arrow_types,
@@ -42,6 +42,7 @@ from cratepy.execution.engine.quantified import (
     membership,
     repeated,
 )
+from cratepy.execution.engine.repetition import Repetition, body_columns, body_kernel, compared_constants, shielded
 from cratepy.functions import failing
 from cratepy.functions.cast_kernels import cast_kernel, cast_name
 from cratepy.functions.casts import convert, tried
@@ -54,6 +55,7 @@ from cratepy.functions.texts import is_plain_split
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
 from cratepy.model.arrow import arrow_type, is_text
 from cratepy.model.expressions import (
+    BIND,
     Aggregate,
     Branch,
     Call,
@@ -68,6 +70,8 @@ from cratepy.model.expressions import (
     SortKey,
     SubqueryValue,
     Window,
+    bind_operands,
+    operands,
 )
 from cratepy.model.plan import StatementContext
 from cratepy.model.types import (
@@ -89,6 +93,12 @@ if TYPE_CHECKING:
 #: An argument for kernels that have none: its length is the number of rows.
 _ROW_COUNTER: Final = "random()"
 _CHAIN_MAX: Final = 16
+#: The beginnings of SQL for which the engine visits the operands several times to find a type.
+_TYPED_RECURSIVELY: Final = ("CASE", "(CASE", "coalesce(", "CAST(", "arrow_cast(")
+#: How many of these may be nested in each other before one is shielded. The engine needs 50 ms for nine levels.
+_UNSHIELDED_LEVELS_MAX: Final = 5
+#: A longer chain of AND or OR whose operands can fail is guarded by one CASE instead of by halves.
+_HALVED_CHAIN_MAX: Final = 8
 #: Rows a set-returning function in the select list may make of one row.
 _SET_ROWS_MAX: Final = 5_000_000
 
@@ -110,6 +120,7 @@ class Text:
     constant_bytes: int = 0
     #: Values whose identity names a kernel.
     kept: list[Any] = field(default_factory=list)
+    repetition: Repetition = field(default_factory=Repetition)
     _known_kernels: dict[Any, str] = field(default_factory=dict)
     #: How often an operand was compared with constants; under the empty text constants that were aggregated.
     _names_given: Counter[str] = field(default_factory=Counter)
@@ -184,6 +195,19 @@ def opaque(sql: str) -> str:
 
 def render(expression: Expression, text: Text) -> str:
     """The expression as SQL of the Arrow type of its SQL type."""
+    repetition = text.repetition
+    copies, height_of_siblings = repetition.copies, repetition.height
+    repetition.copies, repetition.height = copies * repetition.times(expression), 0
+    sql = _render_node(expression, text)
+    if not isinstance(expression, Literal) and sql.startswith(_TYPED_RECURSIVELY):
+        repetition.height += 1
+        if repetition.height > _UNSHIELDED_LEVELS_MAX:
+            sql, repetition.height = shielded(sql, expression.type), 0
+    repetition.copies, repetition.height = copies, max(repetition.height, height_of_siblings)
+    return sql
+
+
+def _render_node(expression: Expression, text: Text) -> str:
     if not isinstance(expression, Literal | Column) and not has_columns(expression) and not is_volatile(expression):
         constant = _constant(expression, text)
         if constant is not None:
@@ -227,7 +251,10 @@ def joined(conditions: Sequence[str], word: str = "AND") -> str:
 
 
 def _case(expression: Case, text: Text) -> str:
-    is_lazy_boolean = expression.type.kind == "boolean" and text.may_fail(expression)
+    # The ANDs and ORs that the engine makes of a CASE of booleans name a condition up to three times.
+    is_lazy_boolean = expression.type.kind == "boolean" and (
+        text.may_fail(expression) or not all(text.repetition.allow(b.condition, 3) for b in expression.branches)
+    )
 
     def value(part: Expression) -> str:
         # The engine makes ANDs and ORs of a CASE of booleans, and computes all of them.
@@ -274,10 +301,10 @@ def literal(value: Any, data_type: DataType, text: Text) -> str:
 
 def _cast(expression: Cast, text: Text) -> str:
     source, target = expression.argument.type, expression.type
+    template = native_cast("{0}", source, target)
+    if template is not None and _may_fill(template, (expression.argument,), text):
+        return template.format(render(expression.argument, text))
     argument = render(expression.argument, text)
-    native = native_cast(argument, source, target)
-    if native is not None:
-        return native
 
     fast = cast_kernel(source, target, is_implicit=expression.is_implicit and not expression.is_try)
 
@@ -298,11 +325,12 @@ def _cast(expression: Cast, text: Text) -> str:
 def _call(expression: Call, text: Text) -> str:
     if expression.function == "pg_sleep" and not has_columns(expression):
         return _waited(expression, text)
+    if expression.function == BIND:
+        return _bound(expression, text)
     if expression.function in ("op_and", "op_or"):
-        operands = guarded_operands(expression, text.may_fail)
-        if operands is not None:
-            word = " AND " if expression.function == "op_and" else " OR "
-            return f"({word.join(render(operand, text) for operand in operands)})"
+        return _logic(expression, text)
+    if expression.function == "coalesce" and (bound := _bind_coalesce(expression, text)) is not None:
+        return render(bound, text)
     if expression.function == "coalesce" and expression.type.kind == "boolean" and text.may_fail(expression):
         values = (f"arrow_cast({render(argument, text)}, 'Int8')" for argument in expression.arguments)
         return f"arrow_cast(coalesce({', '.join(values)}), 'Boolean')"
@@ -325,6 +353,10 @@ def _call(expression: Call, text: Text) -> str:
     types = tuple(argument.type for argument in expression.arguments)
     result = expression.type
     template = declaration.sql if isinstance(declaration.sql, str | None) else declaration.sql(types, result)
+    if template is not None and not _may_fill(template, expression.arguments, text):
+        template = None
+    is_truncation = expression.function == "date_trunc" and len(types) == 2
+    is_truncation = is_truncation and text.repetition.allow(expression.arguments[1], 3)
     given = expression.arguments if template is None else _comparison_operands(expression)
     arguments = [render(argument, text) for argument in given]
     if expression.function in _EQUALITIES:
@@ -333,7 +365,7 @@ def _call(expression: Call, text: Text) -> str:
             arguments = [a if c else text.compared(a) for a, c in zip(arguments, are_constant, strict=True)]
     if template is not None and expression.function in _NULL_SAFE and all(map(has_columns, expression.arguments)):
         return _null_safe(expression, arguments, template)
-    if expression.function == "date_trunc" and len(types) == 2:
+    if is_truncation:
         template = _truncation(expression, arguments, text)
     if expression.function == "regexp_replace" and len(types) == 3:
         template = _first_replaced(expression, text)
@@ -354,6 +386,64 @@ def _comparison_operands(call: Call) -> Sequence[Expression]:
     may_join = all(map(has_columns, call.arguments))
     needs_keys = may_join or call.arguments[0].type.kind == "composite"
     return [(comparison_key if needs_keys else canonicalize_nan)(argument) for argument in call.arguments]
+
+
+def _may_fill(template: str, arguments: Sequence[Expression], text: Text) -> bool:
+    """Return whether every argument may be repeated as often as the template names it."""
+    as_list = template.count("{args}")
+    return all(
+        text.repetition.allow(argument, as_list + template.count(f"{{{place}}}"))
+        for place, argument in enumerate(arguments)
+    )
+
+
+def _logic(expression: Call, text: Text) -> str:
+    """Render AND or OR. An operand that can fail is computed only for the rows that those before it leave undecided."""
+    function, word = expression.function, expression.function.removeprefix("op_").upper()
+    chained = operands(expression, function)
+    if not any(text.may_fail(operand) for operand in chained[1:]):
+        return f"({joined([render(operand, text) for operand in chained], word)})"
+    if len(chained) > _HALVED_CHAIN_MAX and all(text.repetition.allow(operand, 2) for operand in chained):
+        return _case(chain_as_case(function, chained), text)
+    first, second = halves(function, chained)
+    if text.may_fail(second):
+        if not text.repetition.allow(first, 2):
+            return _bound(bind_operands([first], lambda bound: Call(function, (*bound, second), expression.type)), text)
+        second = guarded_operand(function, first, second, text.may_fail)
+    return f"({render(first, text)} {word} {render(second, text)})"
+
+
+def _bind_coalesce(call: Call, text: Text) -> Expression | None:
+    """Return the COALESCE with an argument bound if the engine, which makes a CASE of it, may not repeat that one."""
+    times = 4 if call.type.kind == "boolean" else 2
+    arguments = call.arguments
+    place = next((i for i, one in enumerate(arguments[:-1]) if not text.repetition.allow(one, times)), None)
+    if place is None:
+        return None
+    rest = bind_operands(
+        [arguments[place]], lambda bound: Call("coalesce", (*bound, *arguments[place + 1 :]), call.type)
+    )
+    return Call("coalesce", (*arguments[:place], rest), call.type) if place else rest
+
+
+def _bound(expression: Call, text: Text) -> str:
+    """Render a ``_bind``: the engine computes each operand once, and a kernel computes the body from them."""
+    *given, body = expression.arguments
+    constants = compared_constants(body) if len(given) == 1 and has_plain_values(given[0].type) else None
+    if constants is not None and isinstance(body, Case) and body.type.kind != "boolean":
+        pairs = zip(constants, body.branches, strict=True)
+        branches = " ".join(f"WHEN {render(when, text)} THEN {render(branch.value, text)}" for when, branch in pairs)
+        return f"CASE {opaque(render(given[0], text))} {branches} ELSE {render(body.default, text)} END"
+    arguments = [*given, *body_columns(body)]
+    text.kept.append(expression)
+    name = text.kernel(
+        (BIND, id(expression)),
+        lambda: body_kernel(given, body, text.context, text.notes),
+        arrow_types([argument.type for argument in arguments]),
+        arrow_type(expression.type),
+        is_volatile=is_volatile(body),
+    )
+    return f"{name}({', '.join([render(argument, text) for argument in arguments])})"
 
 
 def _quantified(expression: Call, text: Text) -> str | None:
@@ -567,13 +657,17 @@ def _in_list(expression: InList, text: Text) -> str:
     assert callable(template)
     if not expression.items:
         return "FALSE"
-    if template((operand.type, operand.type), expression.type) is None:
+    is_native = template((operand.type, operand.type), expression.type) is not None
+    others = [item for item in expression.items if not is_native or has_columns(item)]
+    if not text.repetition.allow(operand, len(others) + (len(others) < len(expression.items))):
+        return _bound(bind_operands([operand], lambda bound: InList(bound[0], expression.items)), text)
+    if not is_native:
         return f"({joined(_equalities(expression, expression.items, text), 'OR')})"
     if len(expression.items) > ITEMS_INLINE_MAX and has_plain_values(operand.type):
         if not any(has_columns(item) or is_volatile(item) for item in expression.items):
             values = [value_of(item, NO_COLUMNS, text.context) for item in expression.items]
             return _member(operand, values, text, is_all=False)
-    if not is_volatile(operand) and (others := [item for item in expression.items if has_columns(item)]):
+    if others:
         # The engine takes a CASE over columns for a constant among the items of a list.
         tests = _equalities(expression, others, text)
         if constants := tuple(item for item in expression.items if not has_columns(item)):

@@ -17,8 +17,8 @@ from typing import Final
 import msgspec
 
 from cratepy.execution.engine.trees import conjunction
-from cratepy.functions.evaluate import subexpressions
-from cratepy.model.expressions import FALSE, Aggregate, Branch, Call, Case, Column, Expression, Literal, operands
+from cratepy.functions.evaluate import is_volatile, subexpressions
+from cratepy.model.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.types import BOOLEAN, DataType
 
 MayFail = Callable[[Expression], bool]
@@ -30,8 +30,10 @@ def guarded_conditions(conditions: Sequence[Expression], may_fail: MayFail) -> l
     count = _safe_count(conditions, may_fail)
     if count == len(conditions) or len(conditions) == 1:
         return list(conditions)
+    if any(map(is_volatile, conditions[:count])):
+        return [_in_order(conditions, may_fail)]  # As a guard, a volatile condition would be computed twice.
     safe, rest = list(conditions[:count]), _in_order(conditions[count:], may_fail)
-    return [*safe, _needed(conjunction(safe), rest, may_fail)] if safe else [rest]
+    return [*safe, _needed(_chain("op_and", safe), rest, may_fail)] if safe else [rest]
 
 
 def _safe_count(conditions: Sequence[Expression], may_fail: MayFail) -> int:
@@ -50,27 +52,31 @@ def _in_order(conditions: Sequence[Expression], may_fail: MayFail) -> Expression
     return Case((Branch(first, second),), FALSE, BOOLEAN)
 
 
-def guarded_operands(expression: Call, may_fail: MayFail) -> tuple[Expression, Expression] | None:
-    """The two halves of a chain of AND or OR as a value; None if all of it may be computed for every row.
-
-    The second half is needed unless the first has decided already: was false for AND, true for OR.
-    """
-    chained = operands(expression, expression.function)
-    if not any(may_fail(operand) for operand in chained[1:]):
-        return None
+def halves(function: str, chained: Sequence[Expression]) -> tuple[Expression, Expression]:
+    """Split a chain of AND or OR in the middle."""
     middle = len(chained) // 2
-    first, second = _chain(expression.function, chained[:middle]), _chain(expression.function, chained[middle:])
-    if not may_fail(second):
-        return first, second
-    decided = Call("op_is_false" if expression.function == "op_and" else "op_is_true", (first,), BOOLEAN)
-    return first, _needed(Call("op_not", (decided,), BOOLEAN), second, may_fail)
+    return _chain(function, chained[:middle]), _chain(function, chained[middle:])
+
+
+def guarded_operand(function: str, first: Expression, second: Expression, may_fail: MayFail) -> Expression:
+    """Return the second operand of AND or OR, computed only for the rows that the first has not decided."""
+    return _needed(Call("op_not", (_decides(function, first),), BOOLEAN), second, may_fail)
+
+
+def chain_as_case(function: str, chained: Sequence[Expression]) -> Case:
+    """Return a chain of AND or OR as a CASE, which names each operand twice however long the chain is."""
+    decided, undecided = (FALSE, TRUE) if function == "op_and" else (TRUE, FALSE)
+    deciding = [Branch(_decides(function, operand), decided) for operand in chained]
+    unknown = [Branch(Call("op_isnull", (operand,), BOOLEAN), _null(BOOLEAN)) for operand in chained]
+    return Case((*deciding, *unknown), undecided, BOOLEAN)
+
+
+def _decides(function: str, operand: Expression) -> Expression:
+    return Call("op_is_false" if function == "op_and" else "op_is_true", (operand,), BOOLEAN)
 
 
 def _chain(function: str, operands: Sequence[Expression]) -> Expression:
-    result = operands[0]
-    for operand in operands[1:]:
-        result = Call(function, (result, operand), BOOLEAN)
-    return result
+    return operands[0] if len(operands) == 1 else Call(function, halves(function, operands), BOOLEAN)
 
 
 def _needed(condition: Expression, value: Expression, may_fail: MayFail) -> Expression:

@@ -40,6 +40,7 @@ from cratepy.sql.analyze.expressions import ExpressionAnalyzer, negated
 from cratepy.sql.analyze.json_calls import JSON_CALLS, plain_json_call
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.session_calls import SESSION_CALLS
+from cratepy.sql.analyze.shared_operands import share_operands
 from cratepy.sql.analyze.table_sizes import SIZE_FUNCTIONS, size_query
 from cratepy.sql.analyze.typing import cast_to, resolved, settled
 from cratepy.sql.analyze.user_functions import user_call
@@ -75,8 +76,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         case "_rounded", (argument,):  # Of other dialects, whose casts to whole numbers round.
             value = a.analyze(argument)
             if value.type == BOOLEAN:
-                branches = (Branch(value, Literal(1, INTEGER)), Branch(negated(value, True), Literal(0, INTEGER)))
-                return Case(branches, Literal(None, INTEGER), INTEGER)
+                return share_operands([value], lambda shared: _as_integer(shared[0]), uses=2)
             has_fraction = value.type.kind in NUMERIC_KINDS and not value.type.is_integer
             return a.call("round", [value, Literal(0, INTEGER)], node) if has_fraction else value
     if node.over is not None:
@@ -92,6 +92,11 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if registry.is_table_function(name):
         return _set(a, name, node)
     return _scalar(a, name, node)
+
+
+def _as_integer(truth: Expression) -> Expression:
+    branches = (Branch(truth, Literal(1, INTEGER)), Branch(negated(truth, True), Literal(0, INTEGER)))
+    return Case(branches, Literal(None, INTEGER), INTEGER)
 
 
 def _scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:

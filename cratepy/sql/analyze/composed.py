@@ -6,7 +6,7 @@ whole expression, as for a function without a matching overload. A part whose ty
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from cratepy.errors import FunctionUnknown, SQLParseError
@@ -14,6 +14,7 @@ from cratepy.functions.casts import to_json_value
 from cratepy.functions.conversions import can_cast
 from cratepy.model.expressions import Branch, Call, Case, Expression, InList, Literal
 from cratepy.model.types import ANY_JSON, BOOLEAN, TEXT, UNDEFINED, Field, array_of, object_of, row_of, unbounded
+from cratepy.sql.analyze.shared_operands import share_operands
 from cratepy.sql.analyze.storable import check_composite
 from cratepy.sql.analyze.typing import cast_to, common, same_types, settled
 from cratepy.sql.parse import tree
@@ -23,9 +24,14 @@ if TYPE_CHECKING:
 
 
 def case_node(a: ExpressionAnalyzer, node: tree.CaseNode) -> Expression:
+    if node.operand is None:
+        return _case(a, node, None)
+    return share_operands([a.analyze(node.operand)], lambda shared: _case(a, node, shared[0]), uses=len(node.branches))
+
+
+def _case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression | None) -> Expression:
     conditions: list[Expression] = []
     values: list[Expression] = []
-    operand = None if node.operand is None else a.analyze(node.operand)
     for condition, value in node.branches:
         if operand is None:
             conditions.append(a.boolean(condition))
@@ -63,6 +69,28 @@ def listed(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
     refuse_strangers(a, expressions, node, valid="(E, array(E))")
     operand, *items = same_types(a.context, expressions, keeps_column=True)
     return InList(operand, tuple(items))
+
+
+def analyze_row_test(a: ExpressionAnalyzer, test: tree.Node, rows: Sequence[tree.Node], *, uses: int) -> Expression:
+    """Analyze ``test``, which names each value of the rows up to ``uses`` times. A computed value is analyzed once."""
+    written = [value for row in rows for value in _computed_values(row) if id(value) not in a.analyzed]
+
+    def build(shared: Sequence[Expression]) -> Expression:
+        a.analyzed.update(zip(map(id, written), shared, strict=True))
+        expression = a.analyze(test)
+        for value in written:
+            del a.analyzed[id(value)]
+        return expression
+
+    return share_operands([a.analyze(value) for value in written], build, uses=uses)
+
+
+def _computed_values(node: tree.Node) -> Iterator[tree.Node]:
+    if isinstance(node, tree.RowNode):
+        for item in node.items:
+            yield from _computed_values(item)
+    elif not isinstance(node, tree.Name | tree.ParameterWord | tree.NumberWord | tree.StringWord):
+        yield node
 
 
 def row_alternatives(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logic:

@@ -8,7 +8,7 @@ expression; the SELECT takes them out. Calls are in ``analyze.calls``, subquerie
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -42,6 +42,7 @@ from cratepy.model.types import (
 from cratepy.records import dataclass
 from cratepy.sql.analyze.casts import cast_node
 from cratepy.sql.analyze.composed import (
+    analyze_row_test,
     array_node,
     balanced,
     case_node,
@@ -68,6 +69,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.parts import attribute, field_node, slice_node, subscript_node
 from cratepy.sql.analyze.scope import Scope
+from cratepy.sql.analyze.shared_operands import share_operands
 from cratepy.sql.analyze.typing import appendable, cast_to, common, comparable, filled_up, resolved, settled
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
@@ -110,10 +112,14 @@ class ExpressionAnalyzer:
         self.sets: list[Item] = []
         self.has_aggregate = False
         self.has_window = False
+        #: The values of the rows that are being compared, by the id of their syntax node.
+        self.analyzed: dict[int, Expression] = {}
 
     def analyze(self, node: Node) -> Expression:
         """The typed expression. Raises CrateErrors with CrateDB's words."""
         spend(8)
+        if self.analyzed and id(node) in self.analyzed:
+            return self.analyzed[id(node)]
         return _HANDLERS[type(node)](self, node)
 
     def boolean(self, node: Node) -> Expression:
@@ -213,7 +219,8 @@ def _unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
 def _binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     operator = node.operator
     if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode) and operator in _COMPARISONS:
-        return a.analyze(row_comparison(operator, node.left, node.right))
+        test = row_comparison(operator, node.left, node.right)
+        return analyze_row_test(a, test, (node.left, node.right), uses=2) if operator in _ORDERINGS else a.analyze(test)
     left, right = a.analyze(node.left), a.analyze(node.right)
     if operator == "+" and right.type == TIME:
         left, right = right, left
@@ -281,8 +288,12 @@ def _is_null(a: ExpressionAnalyzer, node: tree.IsNull) -> Expression:
     """A row is NULL if all its attributes are, and NOT NULL if none is."""
     operand = settled(a.analyze(node.operand))
     count = len(operand.type.attributes) if operand.type.kind == "composite" else 0
-    parts = [attribute(operand, place) for place in range(count)] or [operand]
-    return balanced("op_and", [negated(Call("op_isnull", (part,), BOOLEAN), node.is_negated) for part in parts])
+
+    def build(shared: Sequence[Expression]) -> Expression:
+        parts = [attribute(shared[0], place) for place in range(count)] or shared
+        return balanced("op_and", [negated(Call("op_isnull", (part,), BOOLEAN), node.is_negated) for part in parts])
+
+    return share_operands([operand], build, uses=count)
 
 
 def _is_truth(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expression:
@@ -299,19 +310,24 @@ def _is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expression:
 def _between(a: ExpressionAnalyzer, node: tree.Between) -> Expression:
     operand, low, high = a.analyze(node.operand), a.analyze(node.low), a.analyze(node.high)
 
-    def within(lower: Expression, upper: Expression) -> Expression:
-        at_least = compare(a, ">=", operand, lower, node)
-        return Call("op_and", (at_least, compare(a, "<=", operand, upper, node)), BOOLEAN)
+    def within(value: Expression, lower: Expression, upper: Expression) -> Expression:
+        return Call("op_and", (compare(a, ">=", value, lower, node), compare(a, "<=", value, upper, node)), BOOLEAN)
 
-    inside = within(low, high)
+    def within_either(shared: Sequence[Expression]) -> Expression:
+        value, one, other = shared
+        return Call("op_or", (within(value, one, other), within(value, other, one)), BOOLEAN)
+
     if node.is_symmetric:
-        inside = Call("op_or", (inside, within(high, low)), BOOLEAN)
+        inside = share_operands([operand, low, high], within_either, uses=4)
+    else:
+        inside = share_operands([operand], lambda shared: within(shared[0], low, high), uses=2)
     return negated(inside, node.is_negated)
 
 
 def _in_items(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     if isinstance(node.operand, tree.RowNode):
-        return negated(a.analyze(row_alternatives(node.operand, node.items)), node.is_negated)
+        test = row_alternatives(node.operand, node.items)
+        return negated(analyze_row_test(a, test, (node.operand,), uses=len(node.items)), node.is_negated)
     return negated(listed(a, node), node.is_negated)
 
 

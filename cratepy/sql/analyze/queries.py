@@ -6,6 +6,8 @@ their common types, recursion, ORDER BY over a set operation, LIMIT and OFFSET.
 
 from __future__ import annotations
 
+import itertools
+
 import msgspec
 
 from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
@@ -98,7 +100,11 @@ def _values(
     width = len(node.rows[0])
     if any(len(row) != width for row in node.rows):
         raise SQLParseError("VALUES lists must all be the same length")
-    rows = [[a.analyze(value) for value in row] for row in node.rows]
+    rows: list[list[Expression]] = []
+    apply_offsets = [0]
+    for written in node.rows:
+        rows.append([a.analyze(value) for value in written])
+        apply_offsets.append(len(a.applies))
     types = [_values_type([row[index].type for row in rows]) for index in range(width)]
     cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
     columns = tuple(OutputColumn(context.next_id(), f"col{index + 1}", kind) for index, kind in enumerate(types))
@@ -106,9 +112,9 @@ def _values(
         return Result(Values(rows=cast, columns=columns), columns)
     # Rows with subqueries: each row is a projection over an empty row.
     children = []
-    for row in cast:
+    for row, (start, end) in zip(cast, itertools.pairwise(apply_offsets), strict=True):
         items = tuple(Item(context.next_id(), c.name, value) for c, value in zip(columns, row, strict=True))
-        children.append(Project(with_applies(empty_row(), a.applies), items))
+        children.append(Project(with_applies(empty_row(), a.applies[start:end]), items))
     if len(children) == 1:
         return _result_of(children[0])
     return Result(SetOperation(kind="union_all", children=tuple(children), columns=columns), columns)

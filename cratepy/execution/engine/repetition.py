@@ -1,0 +1,115 @@
+"""Keeps the engine's SQL, and what the engine rewrites it to, linear in the size of an expression.
+
+Some SQL needs an operand more than once: a function's template, the guard of an operand that can fail, and COALESCE,
+which the engine turns into a CASE. Nested, such copies would multiply, and a volatile operand would have several
+values. The renderer asks :class:`Repetition` before it repeats an operand. If the answer is no, it passes the operand
+to a kernel once.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.engine.kernels import Notes, fallback_kernel, once_for_equal_rows, row_kernel
+from cratepy.functions.engine_casts import arrow_cast
+from cratepy.functions.evaluate import OPERANDS_KEY, is_volatile, subexpressions, value_of
+from cratepy.model import compute as pc
+from cratepy.model.expressions import BOUND_OPERAND, Call, Case, Column, Expression, Literal
+from cratepy.model.plan import StatementContext
+from cratepy.model.types import DataType
+
+
+class Repetition:
+    """Tracks how often the expression that is being rendered will stand in the SQL of one fragment."""
+
+    def __init__(self) -> None:
+        self.copies = 1
+        #: The most CASEs and casts that are nested in each other without a shield in what was rendered last.
+        self.height = 0
+        #: By the id of an operand: the operand, which must stay alive, and how often its parent repeats it.
+        self._repeated: dict[int, tuple[Expression, int]] = {}
+
+    def allow(self, operand: Expression, times: int) -> bool:
+        """Return whether the operand may stand ``times`` times in its parent's SQL, and remember it if so."""
+        if times <= 1 or isinstance(operand, Column | Literal):
+            return True
+        copies = self.copies * times
+        nodes_max = max(limits.SMALL_OPERAND_NODES_MAX, 2 * limits.COPIED_NODES_MAX // copies)
+        if (copies > limits.RENDERED_COPIES_MAX and _has_more_nodes(operand, nodes_max)) or is_volatile(operand):
+            return False
+        self._repeated[id(operand)] = (operand, times)
+        return True
+
+    def times(self, operand: Expression) -> int:
+        """Return how often the operand's parent repeats it."""
+        return self._repeated.get(id(operand), (operand, 1))[1]
+
+
+def _has_more_nodes(operand: Expression, count: int) -> bool:
+    return next(itertools.islice(subexpressions(operand), count, None), None) is not None
+
+
+def shielded(sql: str, data_type: DataType) -> str:
+    """Return SQL with the same value that the engine neither looks into for its type nor copies into a filter.
+
+    To find the type of a CASE or a cast, and whether it can be NULL, the engine walks its operands several times, so
+    the time doubles with each level of nesting. It stops at a first branch that is NULL. ``random()`` keeps that branch
+    from being simplified away, and the expression from being copied.
+    """
+    return f"CASE WHEN random() < 0 THEN {arrow_cast('NULL', data_type)} ELSE {sql} END"
+
+
+def compared_constants(body: Expression) -> list[Literal] | None:
+    """Return the WHEN values if the body of a ``_bind`` is a simple CASE of its operand over constants."""
+    if not isinstance(body, Case):
+        return None
+    found: list[Literal] = []
+    for branch in body.branches:
+        match branch.condition:
+            case Call("op_=", (Call(function), Literal() as constant)) if function == BOUND_OPERAND:
+                found.append(constant)
+            case _:
+                return None
+    return found
+
+
+def body_columns(body: Expression) -> list[Column]:
+    """Return the columns that the body of a ``_bind`` names, each once."""
+    return list({part.id: part for part in subexpressions(body) if isinstance(part, Column)}.values())
+
+
+def body_kernel(
+    operands: Sequence[Expression], body: Expression, context: StatementContext, notes: Notes
+) -> Callable[..., Any]:
+    """Return a kernel that computes the body of a ``_bind`` from its operands and its :func:`body_columns`."""
+    columns = body_columns(body)
+    ids, count = [column.id for column in columns], len(operands)
+
+    def compute(*values: Any) -> Any:
+        row = dict(zip(ids, values[count:], strict=True))
+        row[OPERANDS_KEY] = values[:count]
+        return value_of(body, row, context)
+
+    types = [given.type for given in (*operands, *columns)]
+    name = body.function if isinstance(body, Call) else type(body).__name__.lower()
+    kernel = row_kernel(name, compute, types, body.type, notes, takes_null=True)
+    if count == 1 and (between := _between_kernel(body)) is not None:
+        return fallback_kernel(between, kernel, body.type)
+    return kernel if is_volatile(body) or body.type.element is not None else once_for_equal_rows(kernel)
+
+
+def _between_kernel(body: Expression) -> Callable[[pa.Array], Any] | None:
+    """Return an Arrow kernel if the body is BETWEEN of two numbers, as in ``random() BETWEEN 0.1 AND 0.2``."""
+    match body:
+        case Call("op_and", (Call("op_>=", (one, Literal(low))), Call("op_<=", (other, Literal(high))))):
+            is_operand = one == other and isinstance(one, Call) and one.function == BOUND_OPERAND
+            is_number = one.type.is_integer or one.type.kind == "double precision"
+            if is_operand and is_number and all(end is not None and not math.isnan(end) for end in (low, high)):
+                return lambda values: pc.and_(pc.greater_equal(values, low), pc.less_equal(values, high))
+    return None

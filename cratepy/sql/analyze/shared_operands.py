@@ -1,0 +1,37 @@
+"""Builds expressions that need an operand several times although it is written once, such as BETWEEN and simple CASE.
+
+A small operand is copied, so that indexes and pruning see ordinary comparisons. An operand that is volatile, or large
+enough for nested copies to grow exponentially, is bound instead (``model.expressions.bind_operands``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from cratepy import limits
+from cratepy.functions.evaluate import is_volatile
+from cratepy.model.expressions import Expression, bind_operands
+from cratepy.sql.analyze.typing import settled
+from cratepy.sql.plan.walk import count_nodes
+
+
+def share_operands(
+    operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression], *, uses: int
+) -> Expression:
+    """Return what ``build`` makes of the operands, each of which it may use up to ``uses`` times."""
+    places = [place for place, operand in enumerate(operands) if not _may_copy(operand, uses)]
+    if not places:
+        return build(operands)
+
+    def build_body(references: Sequence[Expression]) -> Expression:
+        bound = dict(zip(places, references, strict=True))
+        return build([bound.get(place, operand) for place, operand in enumerate(operands)])
+
+    return bind_operands([settled(operands[place]) for place in places], build_body)
+
+
+def _may_copy(operand: Expression, uses: int) -> bool:
+    if uses <= 1:
+        return True
+    nodes_max = max(limits.SMALL_OPERAND_NODES_MAX, limits.COPIED_NODES_MAX // uses)
+    return count_nodes(operand, up_to=nodes_max + 1) <= nodes_max and not is_volatile(operand)
