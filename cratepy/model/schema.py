@@ -21,6 +21,8 @@ from cratepy.model.types import BIGINT, DOUBLE, OBJECT, REAL, TEXT, DataType
 
 #: Values a table setting can have.
 SettingValue = bool | int | float | str | None
+#: The setting that the master gives a table while one of its disks is full.
+FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
 
 
 class SequenceOptions(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -177,9 +179,10 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         return (self.uuid, *(former.uuid for former in self.formerly))
 
     def detached(self) -> TableDefinition:
-        """Without its ties to other tables and clusters: what a copy of the table begins with."""
+        """Without its ties to other tables, clusters and full disks: what a copy of the table begins with."""
+        settings = {name: value for name, value in self.settings.items() if name != FULL_DISK_BLOCK}
         return msgspec.structs.replace(
-            self, mirror_of=None, resize=None, formerly=(), is_published=False, restored_from=None
+            self, mirror_of=None, resize=None, formerly=(), is_published=False, restored_from=None, settings=settings
         )
 
     def column(self, name: str) -> ColumnDefinition | None:
