@@ -19,8 +19,11 @@ import trio.testing
 from trio._core import _run
 
 from cratepy import limits, machine
+from cratepy.execution.snapshots.access import Repositories
 from cratepy.model.state import ClusterState, ShardRouting
-from tests.crash.disk import Faults, Image, SimulatedDisk
+from cratepy.storage.repository.directories import DirectoryStore
+from cratepy.storage.repository.objects import StoredObject
+from tests.crash.disk import DIRECTORY, Faults, Image, SimulatedDisk
 from tests.simulation.loop import Chance
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import PROCESS, Process
@@ -40,6 +43,8 @@ _LIMITS: Final = {
 }
 #: How long nodes may take to end.
 _END_S: Final = 60.0
+#: How long it takes to send or fetch a piece of a file of a repository.
+_REPOSITORY_PIECE_S: Final = 0.01
 
 
 class World:
@@ -187,13 +192,34 @@ class World:
             jump()
 
         self.clock._autojump = checked_jump  # type: ignore[method-assign]
-        with _deterministic(self.chance), _small_limits():
+        with _deterministic(self.chance), _small_limits(), _simulated_repositories():
             try:
                 trio.run(main, clock=self.clock)
             except trio.TrioInternalError as error:
                 self._failures.append(error.__cause__ or error)
         if self._failures:
             raise self._failures[0]
+
+
+@contextmanager
+def _simulated_repositories() -> Iterator[None]:
+    def pace(_size: int) -> None:
+        trio.from_thread.run(trio.sleep, _REPOSITORY_PIECE_S)
+
+    with (
+        mock.patch.object(DirectoryStore, "names", _list_objects),
+        mock.patch.object(Repositories, "pace", lambda *_: pace),
+    ):
+        yield
+
+
+def _list_objects(store: DirectoryStore, folder: str) -> Iterator[StoredObject]:
+    """List a repository on the simulated disk. The product walks real directories, because it needs the files' times."""
+    disk, root = store._files, store._path
+    assert isinstance(disk, SimulatedDisk)
+    for path, inode in sorted(disk._names.items()):
+        if inode != DIRECTORY and path.startswith(f"{root / folder}/"):
+            yield StoredObject(Path(path).relative_to(root).as_posix(), disk.size(Path(path)), 0.0)
 
 
 def _leader(routing: ShardRouting) -> str | None:
