@@ -124,13 +124,19 @@ def _with_room_for(state: ClusterState, existing: TableState, restored: TableDef
 
 
 def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterState:
-    """It has succeeded, or (with a reason) failed: then its tables go."""
+    """It has succeeded, or (with a reason) failed: then what it has restored is dropped.
+
+    No acknowledged row is lost by that, because primaries take no writes until their restore has ended. A partitioned
+    table stays if it has other partitions by now, which inserts or another restore have added.
+    """
     restore = state.restores.get(restore_id)
     if restore is None or not restore.is_running:
         return state
     there = [uuid for uuid in (*restore.relations, *restore.entries) if uuid in state.tables]
     if reason:
-        state = table_commands.without_tables(state, dict.fromkeys(there))
+        own = set(restore.entries)
+        dropped = [uuid for uuid in there if own.issuperset(partitions_of(state, uuid).by_oid.values())]
+        state = table_commands.without_tables(state, dict.fromkeys(dropped))
         ended = replace(restore, state="FAILURE", reason=reason)
     else:
         if restore_outcome(state, restore) != "":

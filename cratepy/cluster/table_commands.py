@@ -336,6 +336,9 @@ def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
 
 def _check_primaries(table: TableState) -> None:
     """Raise ShardUnavailable if a primary is missing: rows that cannot be read may not take the place of others, or be dropped unseen."""
+    if table.definition.restored_from is not None:
+        # The restore may still fail, and then drops the table.
+        raise ShardUnavailable(f"Cannot swap table {table.definition.name}: it is being restored")
     missing = [str(routing.shard) for routing in table.routing if routing.primary is None]
     if missing:
         raise ShardUnavailable(

@@ -168,7 +168,7 @@ class SnapshotStatements:
         ended = state.restores.get(command.restore.id)
         if ended is not None and ended.state == "FAILURE":
             raise RestoreFailed(
-                f"[{ended.repository}:{ended.snapshot}] {ended.reason}. None of its tables was kept: RESTORE can be repeated when the "
+                f"[{ended.repository}:{ended.snapshot}] {ended.reason}. None of its rows was kept: RESTORE can be repeated when the "
                 "reason is gone, or for the other tables by name"
             )
 

@@ -209,6 +209,11 @@ class Attempts:
             if is_cut_off:
                 raise NoMaster(NO_MASTER)
             name, shard = self._part.writes.definition.name, self._part.shard
+            table = state.tables.get(self._part.writes.definition.uuid)
+            if table is not None and table.definition.restored_from is not None:
+                raise ShardUnavailable(
+                    f"[{name}][{shard}] takes no writes until its restore has ended; nothing was written"
+                )
             if self._lacks_copies:
                 raise ShardUnavailable(
                     f"[{name}][{shard}] has fewer started copies than [write.wait_for_active_shards] asks for, waited "

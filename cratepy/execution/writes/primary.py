@@ -93,9 +93,9 @@ class PrimaryWriter:
         return result
 
     def _check_blocks(self, definition: TableDefinition, kind: str) -> None:
-        """Raises what :func:`check_blocks` does; it is asked once as long as the rows are of one definition."""
+        """Raises what :func:`_check_writable` does; it is asked once as long as the rows are of one definition."""
         if self._unblocked.get(kind) is not definition:
-            check_blocks(definition, _OPERATIONS[kind])
+            _check_writable(definition, kind)
             self._unblocked[kind] = definition
 
     async def write_all(
@@ -211,6 +211,14 @@ def unconfirmed(error: CrateError) -> OutcomeUnknown:
     return error if isinstance(error, OutcomeUnknown) else OutcomeUnknown(error.message)
 
 
+def _check_writable(definition: TableDefinition, kind: str) -> None:
+    """Raise what :func:`check_blocks` raises, or StaleRouting while the table or partition is being restored."""
+    check_blocks(definition, _OPERATIONS[kind])
+    if definition.restored_from is not None:
+        # A restore that fails drops its shards. The writer waits for a newer cluster state and tries again.
+        raise StaleRouting(f"{definition.name} is being restored")
+
+
 def _is_urgent(copy: Shard) -> bool:
     """Whether a small write may find that it has to refresh or flush first: nothing for an event loop."""
     return 2 * copy.buffered_bytes > 3 * copy.buffer_bytes_max or 2 * copy.translog_bytes > 3 * copy.flush_bytes
@@ -245,7 +253,7 @@ def _write_each(
     results: list[WriteResult | CrateError | StaleRouting] = []
     for copy, batch in batches:
         try:
-            check_blocks(copy.definition, _OPERATIONS[batch.kind])
+            _check_writable(copy.definition, batch.kind)
             result = copy.write(batch)
             results.append(result)
             begin_sync(copy, result.position)
