@@ -11,11 +11,10 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.schema import SettingValue
+from cratepy.model.schema import FULL_DISK_BLOCK, SettingValue
 from cratepy.model.state import ClusterState, TableState
 
 replace = msgspec.structs.replace
-_BLOCK: Final = "blocks.read_only_allow_delete"
 _FLOOD: Final = "flood_stage"
 
 
@@ -53,7 +52,7 @@ def release_moved(before: ClusterState, after: ClusterState) -> ClusterState:
 def _with_blocks(state: ClusterState, node_id: str) -> ClusterState:
     """Tables with shards on the node take no more rows."""
     blocked = {
-        uuid: _changed(table, {**table.definition.settings, _BLOCK: True})
+        uuid: _changed(table, {**table.definition.settings, FULL_DISK_BLOCK: True})
         for uuid, table in state.tables.items()
         if not _is_blocked(table) and node_id in _nodes_of(table)
     }
@@ -63,7 +62,7 @@ def _with_blocks(state: ClusterState, node_id: str) -> ClusterState:
 def _without_blocks(state: ClusterState, uuids: Iterable[str]) -> ClusterState:
     """These tables take rows again if there is room on all their nodes."""
     released = {
-        uuid: _changed(table, {k: v for k, v in table.definition.settings.items() if k != _BLOCK})
+        uuid: _changed(table, {k: v for k, v in table.definition.settings.items() if k != FULL_DISK_BLOCK})
         for uuid in uuids
         if _is_blocked(table := state.tables[uuid]) and not _lacks_room(state, table)
     }
@@ -76,7 +75,7 @@ def _lacks_room(state: ClusterState, table: TableState) -> bool:
 
 
 def _is_blocked(table: TableState) -> bool:
-    return table.definition.settings.get(_BLOCK) is True
+    return table.definition.settings.get(FULL_DISK_BLOCK) is True
 
 
 def _nodes_of(table: TableState) -> set[str]:

@@ -20,6 +20,7 @@ from cratepy.errors import (
     VersionConflict,
 )
 from cratepy.model.commands import AbortSnapshot, BeginSnapshot, DropRepository, EndSnapshot, PutRepository
+from cratepy.model.partitions import tables_with_shards
 from cratepy.model.repositories import Repository
 from cratepy.model.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.state import ClusterState
@@ -39,8 +40,8 @@ def change_snapshots(
             known_repository(state, name)
             _check_unused(state, name)
             return replace(state, repositories={key: r for key, r in state.repositories.items() if key != name})
-        case BeginSnapshot(snapshot):
-            return _begin_snapshot(state, snapshot)
+        case BeginSnapshot(snapshot, whole_tables):
+            return _begin_snapshot(state, snapshot, whole_tables)
         case AbortSnapshot(snapshot_id):
             running = state.snapshots.get(snapshot_id)
             if running is None or running.state != "IN_PROGRESS":
@@ -89,7 +90,7 @@ def _check_unused(state: ClusterState, name: str) -> None:
         )
 
 
-def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot) -> ClusterState:
+def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot, whole_tables: tuple[str, ...]) -> ClusterState:
     if snapshot.id in state.snapshots:
         return state
     if known_repository(state, snapshot.repository).is_read_only:
@@ -99,12 +100,19 @@ def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot) -> ClusterSt
             f"[{snapshot.repository}:{snapshot.name}] Invalid snapshot name [{snapshot.name}], snapshot with the same name is "
             "already in-progress"
         )
-    snapshot = replace(
-        snapshot,
-        entries=tuple(map(state.current_uuid, snapshot.entries)),
-        relations=tuple(map(state.current_uuid, snapshot.relations)),
-    )
-    return replace(state, snapshots={**state.snapshots, snapshot.id: snapshot})
+    return replace(state, snapshots={**state.snapshots, snapshot.id: _resolve_tables(state, snapshot, whole_tables)})
+
+
+def _resolve_tables(state: ClusterState, snapshot: RunningSnapshot, whole_tables: tuple[str, ...]) -> RunningSnapshot:
+    """List the tables and partitions as the master knows them; the state of the statement's node may be older."""
+    if snapshot.has_global_state:
+        relations = tuple(uuid for uuid, table in state.tables.items() if table.definition.is_lasting)
+        whole_tables, named = relations, ()
+    else:
+        relations, named = tuple(map(state.current_uuid, snapshot.relations)), snapshot.entries
+    entries = [*map(state.current_uuid, named)]
+    entries += [entry for uuid in whole_tables for entry in tables_with_shards(state, state.current_uuid(uuid))]
+    return replace(snapshot, entries=tuple(dict.fromkeys(entries)), relations=relations)
 
 
 def running_snapshot(state: ClusterState, repository: str, name: str) -> RunningSnapshot | None:

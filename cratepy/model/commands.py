@@ -314,6 +314,8 @@ class DropRepository(msgspec.Struct, frozen=True, tag_field="$", tag="drop_repos
 
 class BeginSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="begin_snapshot"):
     snapshot: RunningSnapshot
+    #: Uuids of the tables of which the snapshot gets every partition that the master knows.
+    whole_tables: tuple[str, ...] = ()
 
 
 class AbortSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="abort_snapshot"):
@@ -339,6 +341,8 @@ class RestoredTable(msgspec.Struct, frozen=True, kw_only=True):
     primary_terms: tuple[int, ...] = ()
     #: Its partitions may become those of a table that is there under its name.
     may_join: bool = False
+    #: The uuid that the table had when the snapshot was made.
+    saved_uuid: str = ""
 
 
 class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restore", kw_only=True):

@@ -331,6 +331,8 @@ class CreateSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create
     relations: tuple[str, ...]
     has_global_state: bool
     waits: bool
+    #: Those of ``relations`` that were named without a PARTITION clause.
+    whole_tables: tuple[str, ...] = ()
 
 
 class DropSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="drop_snapshot", kw_only=True):

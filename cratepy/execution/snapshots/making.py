@@ -11,24 +11,21 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-import msgspec
 import trio
 
 from cratepy import CRATEDB_VERSION, limits
 from cratepy.clock import Clock
 from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, RequestTimeout
 from cratepy.execution.snapshots.access import Repositories
+from cratepy.execution.snapshots.contents import SnapshotHistory, gather_contents
 from cratepy.execution.snapshots.sending import SEND_ACTION, SendShard, ShardSent
-from cratepy.model.catalog_objects import UserFunction, UserType
 from cratepy.model.commands import EndSnapshot
 from cratepy.model.snapshots import RunningSnapshot, SnapshotState
 from cratepy.model.state import ClusterState
-from cratepy.model.temporary import is_temporary
 from cratepy.records import dataclass
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.cleaning import Claim, clean
 from cratepy.storage.repository.layout import (
-    SnapshotContents,
     SnapshotHead,
     SnapshotLibrary,
     SnapshotPart,
@@ -46,7 +43,8 @@ class _Sent:
     """What has become of the shards."""
 
     manifests: list[Manifest]
-    failures: list[str]
+    #: The uuid of the table or partition, and the message.
+    failures: list[tuple[str, str]]
     total: int
 
 
@@ -59,6 +57,16 @@ class SnapshotMaker:
         self._clock = clock
         #: Of the snapshots that are worked on here, by id; ABORTED ones are other work.
         self._working: dict[tuple[str, SnapshotState], trio.CancelScope] = {}
+        #: Of the snapshots that are in progress, by id.
+        self._histories: dict[str, SnapshotHistory] = {}
+        cluster.add_applier(self._on_state)
+
+    def _on_state(self, old: ClusterState, new: ClusterState) -> None:
+        """Follow what happens to the tables of running snapshots."""
+        running = [snapshot for snapshot in new.snapshots.values() if snapshot.state == "IN_PROGRESS"]
+        self._histories = {one.id: self._histories.get(one.id) or SnapshotHistory(new) for one in running}
+        for snapshot in running:
+            self._histories[snapshot.id].note_drops(snapshot, old, new)
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -119,10 +127,13 @@ class SnapshotMaker:
 
     async def _make(self, snapshot: RunningSnapshot) -> None:
         logger.info("snapshot [%s:%s] begins", snapshot.repository, snapshot.name)
+        history = self._histories.get(snapshot.id)
+        if history is None:
+            return  # It has ended before this task began.
         problem = ""
         for _ in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
             try:
-                state, reason = await self._attempt(snapshot)
+                state, reason = await self._attempt(snapshot, history)
             except RepositoryFailed as error:
                 problem = error.message
                 logger.warning("snapshot [%s:%s]: %s", snapshot.repository, snapshot.name, problem)
@@ -135,7 +146,7 @@ class SnapshotMaker:
                 return
         await self._end(snapshot, "FAILED", problem)
 
-    async def _attempt(self, snapshot: RunningSnapshot) -> tuple[SnapshotState, str]:
+    async def _attempt(self, snapshot: RunningSnapshot, history: SnapshotHistory) -> tuple[SnapshotState, str]:
         """How it has ended, and why not well. Raises RepositoryFailed if it may be tried again, or another CrateError."""
         ask = self._repositories.ask
         library = await ask(self._repositories.named, snapshot.repository)
@@ -148,7 +159,7 @@ class SnapshotMaker:
         try:
             await self._wait_uncleaned(claim)
             sent = await self._sent(snapshot, attempt, claim)
-            return await self._write(snapshot, library, attempt, claim, sent)
+            return await self._write(snapshot, history, library, attempt, claim, sent)
         finally:
             with trio.CancelScope(shield=True):
                 await ask(_release, claim)
@@ -180,7 +191,7 @@ class SnapshotMaker:
                 if isinstance(outcome, Manifest):
                     sent.manifests.append(outcome)
                 else:
-                    sent.failures.append(f"{name}: {outcome}")
+                    sent.failures.append((request.table_uuid, f"{name}: {outcome}"))
 
         async def keep_claim() -> None:
             while True:
@@ -240,15 +251,21 @@ class SnapshotMaker:
         return None if primary is None else primary.node_id
 
     async def _write(
-        self, snapshot: RunningSnapshot, library: SnapshotLibrary, attempt: str, claim: Claim, sent: _Sent
+        self,
+        snapshot: RunningSnapshot,
+        history: SnapshotHistory,
+        library: SnapshotLibrary,
+        attempt: str,
+        claim: Claim,
+        sent: _Sent,
     ) -> tuple[SnapshotState, str]:
-        reason = "; ".join(sorted(sent.failures))
-        if sent.total and not sent.manifests:
-            return "FAILED", reason
-        # The newest state: it has every column that the files may have.
         state = self._cluster.state
-        contents = contents_of(snapshot, state, sent.manifests)
+        contents, failures = gather_contents(snapshot, history, state, sent.manifests)
         kept = {definition.uuid for definition in contents.tables}
+        failures = sorted([*failures, *(message for uuid, message in sent.failures if uuid in kept)])
+        reason = "; ".join(failures)
+        if failures and not contents.shards:
+            return "FAILED", reason
         parts = tuple(
             SnapshotPart(
                 definition.name,
@@ -267,11 +284,11 @@ class SnapshotMaker:
                 cluster_uuid=state.coordination.cluster_uuid,
                 started_ms=snapshot.started_ms,
                 ended_ms=self._clock.wall_ms(),
-                state="PARTIAL" if sent.failures else "SUCCESS",
-                relations=tuple(state.tables[uuid].definition.name for uuid in snapshot.relations if uuid in kept),
+                state="PARTIAL" if failures else "SUCCESS",
+                relations=tuple(definition.name for definition in contents.tables if definition.partition is None),
                 parts=parts,
                 total_shards=sent.total,
-                failures=tuple(sorted(sent.failures)),
+                failures=tuple(failures),
                 has_global_state=snapshot.has_global_state,
                 contents=name,
                 contents_bytes=size,
@@ -283,32 +300,7 @@ class SnapshotMaker:
 
         await self._repositories.ask(claim.renew)
         await self._repositories.ask(write)
-        return ("PARTIAL" if sent.failures else "SUCCESS"), reason
-
-
-def contents_of(snapshot: RunningSnapshot, state: ClusterState, manifests: list[Manifest]) -> SnapshotContents:
-    """What the snapshot has: tables that are still there, and with ALL everything else that users have made."""
-    tables = [state.tables[uuid].definition for uuid in snapshot.relations if uuid in state.tables]
-    partitions = [
-        definition
-        for uuid in snapshot.entries
-        if uuid in state.tables and (definition := state.tables[uuid].definition).partition is not None
-    ]
-    kept = {definition.uuid for definition in (*tables, *partitions)}
-    contents = SnapshotContents(
-        tables=(*tables, *partitions),
-        shards=tuple(manifest for manifest in manifests if manifest.table_uuid in kept),
-    )
-    if not snapshot.has_global_state:
-        return contents
-    return msgspec.structs.replace(
-        contents,
-        views=tuple(view for view in state.views.values() if not is_temporary(view.name.schema)),
-        roles=tuple(state.roles.values()),
-        analyzers=tuple(state.analyzers.values()),
-        objects=(*state.defined(UserType), *state.defined(UserFunction)),
-        settings=state.settings_persistent,
-    )
+        return ("PARTIAL" if failures else "SUCCESS"), reason
 
 
 def other_than(state: ClusterState) -> Callable[[ClusterState], bool]:

@@ -77,7 +77,7 @@ class SnapshotStatements:
             relations=plan.relations,
             has_global_state=plan.has_global_state,
         )
-        await self._cluster.submit(BeginSnapshot(snapshot))
+        await self._cluster.submit(BeginSnapshot(snapshot, plan.whole_tables))
         if not plan.waits:
             return Result(rowcount=1)
         state = await self._wait_ended(snapshot.id)

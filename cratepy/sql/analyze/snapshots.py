@@ -200,6 +200,7 @@ def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) 
     state = context.catalog.state
     entries: dict[str, None] = {}
     relations: dict[str, None] = {}
+    whole_tables: list[str] = []
     if node.tables is None:
         relations = {uuid: None for uuid, table in state.tables.items() if table.definition.is_lasting}
         entries = {uuid: None for relation in relations for uuid in tables_with_shards(state, relation)}
@@ -210,6 +211,7 @@ def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) 
                 entries[partition_uuid(context, table, reference.partition)] = None
             else:
                 entries.update(dict.fromkeys(tables_with_shards(state, table.uuid)))
+                whole_tables.append(table.uuid)
             relations[table.uuid] = None
         except (RelationUnknown, SchemaUnknown, PartitionUnknown):
             if options.get("ignore_unavailable") is not True:
@@ -219,6 +221,7 @@ def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) 
         name=name,
         entries=tuple(entries),
         relations=tuple(relations),
+        whole_tables=tuple(whole_tables),
         has_global_state=node.tables is None,
         waits=options.get("wait_for_completion") is True,
     )

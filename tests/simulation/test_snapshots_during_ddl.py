@@ -1,0 +1,138 @@
+"""A snapshot that reports SUCCESS has everything that was there when it began, under the names of that moment."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from unittest import mock
+
+import pytest
+import trio
+
+from cratepy.execution.snapshots.sending import SendShard, ShardSender
+from cratepy.model.snapshots import RunningSnapshot
+from cratepy.storage.manifest import Manifest
+from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.scripts import fetch, lagging, run_script
+
+RESTORE = "RESTORE SNAPSHOT r.s TABLES WITH (wait_for_completion = true, table_rename_replacement = 'old_$1')"
+
+
+async def create_tables(node: Process, settings: str = "") -> None:
+    await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+    for name in ("a", "b", "slow"):
+        await node.sql(f"CREATE TABLE {name} (id INT PRIMARY KEY, v TEXT) CLUSTERED INTO 1 SHARDS {settings}")
+        await node.sql(f"INSERT INTO {name} VALUES (1, '{name}')")
+    await node.sql(
+        f"CREATE TABLE p (id INT PRIMARY KEY, d INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS PARTITIONED BY (d) {settings}"
+    )
+    await node.sql("INSERT INTO p VALUES (1, 1), (1, 2)")
+
+
+@asynccontextmanager
+async def during_snapshot(node: Process, *, held: set[str]) -> AsyncIterator[None]:
+    """Run the block while a snapshot has sent all shards except those of the ``held`` tables."""
+    may_send, send = trio.Event(), ShardSender._send
+    uuids = {uuid for uuid, table in node.cluster.state.tables.items() if table.definition.name.name in held}
+
+    async def delayed(sender: ShardSender, request: SendShard) -> Manifest:
+        if request.table_uuid in uuids:
+            await may_send.wait()
+        return await send(sender, request)
+
+    with mock.patch.object(ShardSender, "_send", delayed):
+        await node.sql("CREATE SNAPSHOT r.s ALL")
+        await trio.sleep(3)
+        yield
+        await trio.sleep(1)
+        may_send.set()
+
+
+async def wait_for_snapshot(node: Process) -> RunningSnapshot:
+    state = await node.cluster.wait_for(
+        lambda s: not any(one.is_running for one in s.snapshots.values()), timeout_s=200
+    )
+    (snapshot,) = state.snapshots.values()
+    return snapshot
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ("DROP TABLE a", "DELETE FROM p WHERE d = 1"),
+        ("DROP TABLE p", "ALTER CLUSTER SWAP TABLE a TO b WITH (drop_source = true)"),
+        ("ALTER TABLE a RENAME TO c", "ALTER TABLE p RENAME TO a", "ALTER TABLE b ADD COLUMN w INT"),
+        ("ALTER TABLE a SET (number_of_shards = 2) WITH (timeout = '3s')",),
+    ],
+)
+def test_tables_whose_shards_were_sent_are_restored_whatever_happened_to_them(statements: tuple[str, ...]) -> None:
+    async def script(node: Process) -> None:
+        await create_tables(node)
+        async with during_snapshot(node, held={"slow"}):
+            for statement in statements:
+                await node.sql(statement)
+        assert (await wait_for_snapshot(node)).state == "SUCCESS"
+        await node.sql(RESTORE)
+        for name in ("a", "b"):
+            assert await fetch(node, f"SELECT v FROM old_{name} WHERE id = 1") == [(name,)]
+        for day in (1, 2):
+            assert await fetch(node, f"SELECT id FROM old_p WHERE id = 1 AND d = {day}") == [(1,)]
+
+    run_script(script)
+
+
+@pytest.mark.parametrize(
+    ("statement", "failure"),
+    [
+        ("DROP TABLE a", "[doc.a]: dropped"),
+        ("DELETE FROM p WHERE d = 1", "[doc.p][partition 04132]: dropped"),
+        ("ALTER TABLE a DROP COLUMN v", "[doc.a]: column v was dropped"),
+    ],
+)
+def test_a_snapshot_is_partial_if_something_was_dropped_before_it_was_sent(statement: str, failure: str) -> None:
+    async def script(node: Process) -> None:
+        await create_tables(node)
+        async with during_snapshot(node, held={"a", "p"}):
+            await node.sql(statement)
+        snapshot = await wait_for_snapshot(node)
+        assert snapshot.state == "PARTIAL"
+        assert snapshot.reason.startswith(failure)
+        await node.sql(RESTORE)
+        assert await fetch(node, "SELECT v FROM old_b WHERE id = 1") == [("b",)]
+
+    run_script(script)
+
+
+def test_the_next_master_knows_what_was_dropped_and_renamed() -> None:
+    async def script(*nodes: Process) -> None:
+        node, _, master = sorted(nodes, key=lambda node: node.cluster.is_master)
+        await create_tables(node, "WITH (number_of_replicas = 1)")
+        await trio.sleep(3)
+        async with during_snapshot(node, held={"slow"}):
+            await node.sql("DROP TABLE a")
+            await node.sql("ALTER TABLE b RENAME TO c")
+            master.world.crash(master.name, is_power_cut=False)
+        snapshot = await wait_for_snapshot(node)
+        assert (snapshot.state, snapshot.reason) == ("PARTIAL", "[doc.a]: dropped before the snapshot had its rows")
+        await node.sql(RESTORE)
+        assert await fetch(node, "SELECT v FROM old_b WHERE id = 1") == [("b",)]
+
+    run_script(script, nodes=3)
+
+
+@pytest.mark.parametrize("tables", ["ALL", "TABLE p"])
+def test_a_snapshot_has_partitions_that_its_handler_node_has_not_heard_of(tables: str) -> None:
+    async def script(*nodes: Process) -> None:
+        handler, master = sorted(nodes, key=lambda node: node.cluster.is_master)
+        await create_tables(master, f"WITH (\"routing.allocation.require._name\" = '{master.name}')")
+        await trio.sleep(1)
+        async with trio.open_nursery() as nursery:
+            with lagging(handler):
+                await master.sql("INSERT INTO p VALUES (1, 3)")
+                nursery.start_soon(handler.sql, f"CREATE SNAPSHOT r.s {tables}")
+                await trio.sleep(2)
+        assert (await wait_for_snapshot(master)).state == "SUCCESS"
+        await master.sql(RESTORE)
+        assert await fetch(master, "SELECT id FROM old_p WHERE id = 1 AND d = 3") == [(1,)]
+
+    run_script(script, nodes=2)
