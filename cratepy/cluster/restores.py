@@ -13,8 +13,9 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster import allocation, table_commands
 from cratepy.cluster.catalog_objects import put_objects
+from cratepy.cluster.restored_partitions import check_partition_fits
 from cratepy.cluster.snapshots import known_repository, remembered
-from cratepy.errors import PartitionAlreadyExists, RelationAlreadyExists, RestoreIncompatible
+from cratepy.errors import PartitionAlreadyExists, RelationAlreadyExists
 from cratepy.model.commands import BeginRestore, RestoredTable
 from cratepy.model.partitions import partition_ident, partitions_of
 from cratepy.model.schema import TableDefinition
@@ -72,7 +73,9 @@ def _with_tables(
             existing = state.table(definition.name)
             if existing is not None and table.may_join and existing.definition.partitioned_by:
                 check_replication(existing.definition, "RESTORE SNAPSHOT")
-                state = _with_room_for(state, existing, definition)
+                is_same_table = table.saved_uuid == existing.definition.uuid
+                check_partition_fits(definition, existing.definition, is_same_table=is_same_table)
+                state = _reserve_column_oids(state, existing, definition)
                 joined[definition.uuid] = existing.definition.uuid
                 continue
             if existing is not None or str(definition.name) in state.views or str(definition.name) in names:
@@ -102,20 +105,9 @@ def _joining(state: ClusterState, partition: TableDefinition, table_uuid: str) -
     return replace(partition, partition=replace(partition.partition, table_uuid=table_uuid))
 
 
-def _with_room_for(state: ClusterState, existing: TableState, restored: TableDefinition) -> ClusterState:
-    """Whether rows of the restored table can be rows of the existing one: columns are stored under their oids."""
+def _reserve_column_oids(state: ClusterState, existing: TableState, restored: TableDefinition) -> ClusterState:
+    """Keep the existing table from giving a new column an oid that the restored files use."""
     known = existing.definition
-    by_oid = {column.oid: column for column in known.columns}
-    for column in restored.columns:
-        same_name, same_oid = known.column(column.name), by_oid.get(column.oid)
-        is_same = same_name is same_oid and (same_oid is None or same_oid.type == column.type)
-        if not is_same:
-            raise RestoreIncompatible(
-                f"Column '{column.name}' of the snapshot is another one than that of relation '{known.name}': restore the table under "
-                "another name (table_rename_replacement) and copy the rows"
-            )
-    if known.partitioned_by != restored.partitioned_by:
-        raise RestoreIncompatible(f"Relation '{known.name}' is partitioned by other columns than in the snapshot")
     next_oid = max(known.next_column_oid, restored.next_column_oid)
     if next_oid == known.next_column_oid:
         return state

@@ -68,6 +68,7 @@ def restore_command(
                 definition=made,
                 primary_terms=() if source is None else _terms(plan, one.table, terms),
                 may_join=one.is_part,
+                saved_uuid=one.table.uuid,
             )
         )
         if source is not None:

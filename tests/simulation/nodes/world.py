@@ -208,7 +208,7 @@ def _simulated_repositories() -> Iterator[None]:
 
     with (
         mock.patch.object(DirectoryStore, "names", _list_objects),
-        mock.patch.object(Repositories, "pace", lambda *_: pace),
+        mock.patch.object(Repositories, "pace", return_value=pace),
     ):
         yield
 
