@@ -135,6 +135,11 @@ def _count_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None
     return "count({distinct}{0}){filter}"
 
 
+#: The engine's corr is NULL where a value is not finite. PostgreSQL's is NaN then, like a covariance.
+_CORRELATION_SQL: Final = (
+    "CASE WHEN isnan(sum({0} * 0 + {1} * 0){filter}) AND count({0} + {1}){filter} > 1"
+    " THEN CAST('NaN' AS DOUBLE) ELSE corr({0}, {1}){filter} END"
+)
 _PERCENTILE: Final = tuple(
     text
     for kind in ("double", "real", "byte", "smallint", "integer", "bigint", "numeric", "interval")
@@ -191,7 +196,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _aggregate("bool_or", "boolean -> boolean", sql="bool_or({0}){filter}"),
     _aggregate("bit_and", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_and({0}){filter}"),
     _aggregate("bit_or", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_or({0}){filter}"),
-    _aggregate("corr", "double,double -> double", sql="corr({0}, {1}){filter}"),
+    _aggregate("corr", "double,double -> double", sql=_CORRELATION_SQL),
     _aggregate("covar_pop", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
     _aggregate("covar_samp", "double,double -> double", sql="covar_samp({0}, {1}){filter}"),
     _aggregate("_only", "T -> T"),
