@@ -22,7 +22,7 @@ from cratepy.functions.kernel_results import flags, numbers, plain_texts
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model import compute as pc
 from cratepy.model.expressions import Call, Cast, Expression, Literal
-from cratepy.model.types import BOOLEAN, DataType
+from cratepy.model.types import DataType
 
 FLOAT_KINDS: Final = frozenset({"real", "double precision"})
 _KINDS_WITH_FLOATS: Final = FLOAT_KINDS | {"geo_point", "float_vector", "geo_shape", "object", "record"}
@@ -56,10 +56,9 @@ def canonicalize_nan(expression: Expression) -> Expression:
     return Call("_canonical_nan", (expression,), expression.type) if is_float else expression
 
 
-def has_negative_reciprocal(number: Expression) -> Expression:
-    """Return a condition that tells -0.0 from 0.0: it is true for -0.0 and for finite negative numbers."""
-    reciprocal = Call("op_/", (Literal(1.0, number.type), number), number.type)
-    return Call("op_<", (reciprocal, Literal(0.0, number.type)), BOOLEAN)
+def reciprocal(number: Expression) -> Expression:
+    """Return 1 divided by a float. That tells -0.0 from 0.0, because it gives infinities of different signs."""
+    return Call("op_/", (Literal(1.0, number.type), number), number.type)
 
 
 def _key_of_value(value: Any, data_type: DataType) -> Any:

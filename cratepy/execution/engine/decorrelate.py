@@ -26,7 +26,7 @@ import msgspec
 
 from cratepy.execution.engine.pushing import Pushing
 from cratepy.execution.engine.trees import column_of, conjunction, largest_id, nodes, outer_columns, passing, same
-from cratepy.functions.comparison_keys import FLOAT_KINDS, has_negative_reciprocal
+from cratepy.functions.comparison_keys import FLOAT_KINDS, reciprocal
 from cratepy.model.expressions import (
     FALSE,
     TRUE,
@@ -122,9 +122,9 @@ class _Unnesting:
         keys: dict[int, Column] = {}
         if outer:
             wanted = tuple(column for column in columns if column.id in outer)
-            # A subquery can tell -0.0 from 0.0 although they are equal, so the sign is one more outer value.
+            # A subquery can tell -0.0 from 0.0 although they are equal, so their reciprocal is one more outer value.
             floats = [column_of(column) for column in wanted if column.type.kind in FLOAT_KINDS]
-            if signs := tuple(self._item("sign", has_negative_reciprocal(number)) for number in floats):
+            if signs := tuple(self._item("sign", reciprocal(number)) for number in floats):
                 left = Project(left, (*passing(columns), *signs))
                 wanted += output_columns(left)[len(columns) :]
             pushed = Pushing(left, wanted, self._ids).pushed(right)

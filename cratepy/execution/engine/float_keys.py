@@ -16,9 +16,9 @@ from cratepy.functions.comparison_keys import (
     FLOAT_KINDS,
     canonicalize_nan,
     comparison_key,
-    has_negative_reciprocal,
     may_hold_floats,
     needs_comparison_key,
+    reciprocal,
 )
 from cratepy.model.arrow import is_text
 from cratepy.model.expressions import Aggregate, Branch, Call, Case, Cast, Column, Expression, Literal, SortKey, Window
@@ -104,8 +104,9 @@ class _Rewriter:
         kind = value.type
         if kind.kind not in FLOAT_KINDS:
             return self._add(aggregates, Aggregate("min" if is_text(kind) else "any_value", (value,), kind))
-        # The key lacks only the sign of a zero, which takes one bit for each group.
-        is_negative = self._add(aggregates, Aggregate("bool_and", (has_negative_reciprocal(value),), BOOLEAN))
+        # The key lacks only the sign of a zero. Reciprocals show that sign, and a sum is the cheapest aggregate.
+        reciprocals = self._add(aggregates, Aggregate("sum", (reciprocal(value),), kind))
+        is_negative = Call("op_<", (reciprocals, Literal(0.0, kind)), BOOLEAN)
         return Case((Branch(is_negative, Call("op_negate", (Call("abs", (key,), kind),), kind)),), key, kind)
 
     def _set_operation_as_groups(self, operation: SetOperation) -> Relation:
