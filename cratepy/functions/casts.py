@@ -37,6 +37,7 @@ from cratepy.functions.values import (
     float32,
     numeric_text,
 )
+from cratepy.model.arrow import json_text
 from cratepy.model.canonical_texts import jsonb_text, parse_bytea, parse_jsonb, parse_time_of_day, time_text
 from cratepy.model.oids import procedure_oid
 from cratepy.model.pg_types import is_procedure, procedure_text
@@ -180,10 +181,6 @@ def plain_text(value: Any) -> str:
             return "[" + ", ".join(plain_text(part) for part in value) + "]"
         case _:
             return str(value)
-
-
-def json_text(value: Any) -> str:
-    return msgspec.json.encode(value).decode()
 
 
 # --- to scalars ------------------------------------------------------------------------------------------------------

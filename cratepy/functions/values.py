@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from cratepy.errors import RowOverflow
 from cratepy.model.addresses import address_order
+from cratepy.model.arrow import spell_non_finite
 from cratepy.model.canonical_texts import json_document
 from cratepy.model.ordered_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
 from cratepy.model.types import DOUBLE, DataType
@@ -151,8 +152,7 @@ def _json_key(value: Any) -> Any:
     if isinstance(value, bool):
         return ("boolean", value)
     if isinstance(value, float):
-        # JSON has no NaN, so a stored object holds it as a string.
-        return ("text", "NaN") if math.isnan(value) else ("number", value + 0.0)
+        return ("number", value + 0.0) if math.isfinite(value) else ("text", spell_non_finite(value))
     if isinstance(value, int | decimal.Decimal):
         return ("number", value)
     return ("null", 0) if value is None else ("text", value)

@@ -9,6 +9,7 @@ a session's zone is always UTC, and the SQL type says which kind it is.
 from __future__ import annotations
 
 import decimal
+import math
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -153,7 +154,7 @@ def _fitted_decimal(value: str, precision: int, scale: int) -> decimal.Decimal:
 def _encoded(values: list[Any], data_type: DataType) -> list[Any]:
     kind = data_type.kind
     if kind in JSON_KINDS:
-        return [None if value is None else msgspec.json.encode(value).decode() for value in values]
+        return [None if value is None else json_text(value) for value in values]
     if kind == "numeric":
         encode: Callable[[str], Any] = ordered if decimal_digits(data_type) is None else decimal.Decimal
         return [None if value is None else encode(value) for value in values]
@@ -167,6 +168,24 @@ def _encoded(values: list[Any], data_type: DataType) -> list[Any]:
         if element.kind in JSON_KINDS or element.kind in ("numeric", "date", "interval", "array"):
             return [None if value is None else _encoded(value, element) for value in values]
     return values
+
+
+def json_text(value: Any) -> str:
+    """Return the JSON text of an object's value, in which NaN and the infinities are strings, as they are on disk."""
+    text = msgspec.json.encode(value).decode()
+    # The encoder writes null for them.
+    return msgspec.json.encode(spell_non_finite(value)).decode() if "null" in text else text
+
+
+def spell_non_finite(value: Any) -> Any:
+    """Replace NaN and the infinities, for which JSON has no numbers, by the strings that their types take back."""
+    if type(value) is float and not math.isfinite(value):
+        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
+    if type(value) is list:
+        return [spell_non_finite(item) for item in value]
+    if type(value) is dict:
+        return {key: spell_non_finite(item) for key, item in value.items()}
+    return value
 
 
 def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[Any]:

@@ -11,7 +11,6 @@ table get their types in the same way, except that one which is only NULL is not
 
 from __future__ import annotations
 
-import math
 from dataclasses import field
 from typing import Any, Final
 
@@ -22,6 +21,7 @@ from cratepy.errors import BadRequest, ConversionError, CrateError, SQLParseErro
 from cratepy.execution.writes.values import convert_raw
 from cratepy.functions.casts import plain_text
 from cratepy.functions.values import INTEGER_RANGES
+from cratepy.model.arrow import spell_non_finite
 from cratepy.model.names import check_key_name
 from cratepy.model.types import (
     BIGINT,
@@ -206,7 +206,7 @@ class _Fitter:
     def _ignored(self, value: Any, depth: int) -> Any:
         """What is in an ignored object stays as it is, but whoever reads it must be able to decode it."""
         if not isinstance(value, dict | list):
-            return _json_number(value)
+            return spell_non_finite(value)
         if depth >= limits.OBJECT_DEPTH_MAX:
             raise self._too_deep()
         if isinstance(value, list):
@@ -229,14 +229,14 @@ class _Fitter:
                 if _NEW_TYPES.get(type(value)) == shape:
                     if type(value) is int and not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT:
                         raise _Mismatch
-                    return value if type(value) is not float else _json_number(value)
+                    return value if type(value) is not float else spell_non_finite(value)
                 try:
                     fitted = convert_raw(value, shape)
                     if shape.kind == "numeric" and type(value) is int:
                         return value  # JSON has whole numbers of any size.
                     if shape == LONG_INTEGER:
                         return int(fitted)  # It was one, and a cast of the whole object has made a numeric of it.
-                    return _json_number(fitted)
+                    return spell_non_finite(fitted)
                 except CrateError:
                     raise _Mismatch from None
 
@@ -282,15 +282,6 @@ def _fits_as_it_is(value: dict[str, Any], shape: _Object) -> bool:
             if kind is not dict or type(known) is not _Object or not _fits_as_it_is(part, known):
                 return False
     return True
-
-
-def _json_number(value: Any) -> Any:
-    """NaN and the infinities as texts, which their types take back: JSON has no numbers for them, and would lose them."""
-    if type(value) is float and not math.isfinite(value):
-        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
-    if type(value) is list:
-        return [_json_number(item) for item in value]
-    return value
 
 
 def _joined(left: _Shape, right: _Shape) -> _Shape:

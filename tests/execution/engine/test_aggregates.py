@@ -20,6 +20,7 @@ from cratepy import errors
 from cratepy.execution.engine.engine import Engine
 from cratepy.functions.collectors import collector
 from cratepy.functions.values import numeric_text, order_key
+from cratepy.model.arrow import json_text
 from cratepy.model.expressions import Aggregate, Call, Column, Expression, Frame, FrameBound, Literal, SortKey, Window
 from cratepy.model.relations import Aggregation, Item, Relation, WindowCalculation
 from cratepy.model.types import (
@@ -130,15 +131,11 @@ def is_good(found: Any, function: str, types: Sequence[DataType], result: DataTy
         pairs = [(row[0], order_key(row[-1], types[-1])) for row in given if row[-1] is not None]
         best = (min if function.startswith("min") else max)((key for _, key in pairs), default=None)
         return any(is_same(found, value) for value, key in pairs if key == best) if pairs else found is None
-    if function in ("percentile", "median") and types[0] in (REAL, DOUBLE):
-        columns[0] = sorted((v for v in columns[0] if v is not None), key=lambda v: (math.isnan(v), v))
-        if any(math.isnan(v) for v in columns[0]):
-            return True  # Python sorts NaN anywhere; see the test of its own.
     if function == "topk" and not given:
         return bool(found == {})
     wanted = collector(function, tuple(types), result)(*columns)
     if function == "topk":
-        wanted = msgspec.json.decode(msgspec.json.encode(wanted))
+        wanted = msgspec.json.decode(json_text(wanted))
     if function == "geometric_mean" and wanted is not None and not math.isnan(wanted):
         return found is not None and math.isclose(found, wanted, rel_tol=1e-9)
     if function == "percentile" and isinstance(wanted, list) and isinstance(found, list):
