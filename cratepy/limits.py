@@ -187,6 +187,8 @@ TEXT_RESULT_CHARS_MAX: Final = 64 * MIB
 NUMERIC_WORK_DIGITS_MAX: Final = 16_384
 #: Bytes of a constant that is computed while a statement is compiled; of a larger one its expression stays in the plan.
 FOLDED_BYTES_MAX: Final = 64 * KIB
+#: Rows in a frame of a moving aggregate whose input is too large for the memory, so that each frame is made a list.
+GATHERED_FRAME_ROWS_MAX: Final = 2_048
 #: Bytes of the texts and lists that a function may make of one batch of rows; of more, rows are taken in smaller batches.
 KERNEL_BATCH_BYTES_MAX: Final = 256 * MIB
 #: On a small node that limit is this fraction of its memory. The same holds for the constants of a statement.

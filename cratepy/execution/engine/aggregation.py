@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import decimal
 import math
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -30,6 +31,7 @@ from cratepy.execution.engine.float_keys import key_order
 from cratepy.execution.engine.guarding import guarded_arguments
 from cratepy.execution.engine.kernels import Stopped, encoded
 from cratepy.execution.engine.window_evaluators import window_function
+from cratepy.execution.engine.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX
 from cratepy.functions.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_OF_HALVES, SUM_OF_WHOLES
 from cratepy.functions.arithmetic import decimal_quotient
 from cratepy.functions.array_collectors import ArrayCollector, array_collector, drop_repeated_zeros
@@ -38,7 +40,9 @@ from cratepy.functions.comparison_keys import FLOAT_KINDS, canonicalize_nan, com
 from cratepy.functions.distinct import exact_count
 from cratepy.functions.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, value_of
+from cratepy.functions.frame_aggregates import aggregate_frames
 from cratepy.functions.growth import aggregate_growth_bytes
+from cratepy.functions.kernel_results import numbers
 from cratepy.functions.numeric_bounds import bounded_result
 from cratepy.functions.registry import aggregate_of, window_of
 from cratepy.functions.result_sizes import check_result
@@ -46,7 +50,7 @@ from cratepy.functions.values import decimal_of, numeric_text, order_key
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, is_text
 from cratepy.model.expressions import Aggregate, Expression, Frame, FrameBound, Literal, SortKey, Window
-from cratepy.model.types import NUMERIC, DataType, array_of, decimal_digits
+from cratepy.model.types import INTERVAL, NUMERIC, DataType, array_of, decimal_digits
 
 #: What a Python object of a value takes, its place in a list included, beside the bytes of a text.
 _OBJECT_BYTES: Final = 64
@@ -69,7 +73,7 @@ def aggregate(expression: Aggregate, text: Text, over: str = "", *, is_grouped: 
     types = tuple(argument.type for argument in expression.arguments)
     declaration = aggregate_of(expression.function)
     template = declaration.sql if isinstance(declaration.sql, str | None) else declaration.sql(types, expression.type)
-    if template is None or (over and expression.function in _NOT_SLIDING):
+    if template is None:
         return _collected(expression, types, text, over)
     arguments = [
         render(argument, text) if has_columns(argument) else text.aggregated(render(argument, text))
@@ -92,10 +96,6 @@ def _native_arguments(expression: Aggregate) -> Iterable[Expression]:
     if expression.function in _FLOAT_EXTREMES:
         return map(canonicalize_nan, expression.arguments)
     return map(comparison_key, expression.arguments) if expression.is_distinct else expression.arguments
-
-
-#: Sums of logarithms, out of which a row that leaves the frame is taken again: minus infinity, of 0, would stay.
-_NOT_SLIDING: Final = frozenset({"geometric_mean"})
 
 
 def _has_wanted_type(expression: Aggregate) -> bool:
@@ -360,6 +360,8 @@ def _value_bytes(lists: Any) -> int:
 
 def window(expression: Window, text: Text) -> str:
     """A window function or an aggregate with OVER."""
+    if expression.function.startswith(EVALUATOR_PREFIX):
+        return _evaluated(expression, text)
     parts: list[str] = []
     if expression.partition_by:
         parts.append("PARTITION BY " + ", ".join(render(part, text) for part in expression.partition_by))
@@ -369,12 +371,12 @@ def window(expression: Window, text: Text) -> str:
         _refuse_unequal_offsets(expression.frame, expression.order_by)
         parts.append(_frame(expression.frame, expression.order_by, text))
     over = f" OVER ({' '.join(parts)})"
+    if expression.function.startswith(GATHERING_PREFIX):
+        return _gathered(expression, text, over)
     declaration = window_of(expression.function)
     if declaration is None:
         plain = Aggregate(expression.function, expression.arguments, expression.type, filter=expression.filter)
         return aggregate(plain, text, over)
-    if not _is_native(expression, text):
-        return f"{_evaluated(expression, text)}{over}"
     template = declaration.sql
     assert isinstance(template, str)
     arguments = [_offset(a, text) if i == 1 else render(a, text) for i, a in enumerate(expression.arguments)]
@@ -383,36 +385,46 @@ def window(expression: Window, text: Text) -> str:
     return f"arrow_cast({filled}{nulls}{over}, '{arrow_name(expression.type)}')"
 
 
-#: Which argument of a window function is a number of rows.
-_COUNTS: Final = {"lag": 1, "lead": 1, "nth_value": 1, "ntile": 0}
-
-
-def _is_native(expression: Window, text: Text) -> bool:
-    """Whether the engine's own function takes the arguments: constants, and a number of rows that means one."""
-    place = _COUNTS.get(expression.function)
-    if place is None or len(expression.arguments) <= place:
-        return True
-    if not all(map(_is_constant, expression.arguments[place:])):
-        return False
-    count = value_of(expression.arguments[place], NO_COLUMNS, text.context)
-    return count is not None and (count > 0 or expression.function in ("lag", "lead"))
-
-
 def _evaluated(expression: Window, text: Text) -> str:
-    """A call of a function of ours, made for this call."""
-    name = f"w{len(text.window_functions) + 1}"
-    types = [arrow_type(argument.type) for argument in expression.arguments]
+    """Render a function of the second stage. Its evaluator gets the frame, so the OVER clause has only the order."""
+    name, frame = f"w{len(text.window_functions) + 1}", expression.frame
+    assert frame is not None
     text.window_functions.append(
         window_function(
             name,
-            expression.function,
-            types,
+            expression.function.removeprefix(EVALUATOR_PREFIX),
+            [arrow_type(argument.type) for argument in expression.arguments],
             arrow_type(expression.type),
             text.notes,
+            offsets=(_row_offset(frame.start, text), _row_offset(frame.end, text)) if frame.unit == "rows" else None,
             ignores_nulls=expression.ignores_nulls,
         )
     )
-    return f"{name}({', '.join(render(argument, text) for argument in expression.arguments)})"
+    arguments = ", ".join(render(argument, text) for argument in expression.arguments)
+    return f"{name}({arguments}) OVER (ORDER BY {sort_keys(expression.order_by, text)})"
+
+
+def _row_offset(bound: FrameBound, text: Text) -> int:
+    """Return how many rows after the current one a bound of a ROWS frame lies."""
+    if bound.kind == "current_row":
+        return 0
+    rows = sys.maxsize if bound.offset is None else int(_frame_distance(bound.offset, text))
+    return -rows if bound.kind.endswith("preceding") else rows
+
+
+def _gathered(expression: Window, text: Text, over: str) -> str:
+    """Render a moving aggregate as a kernel over the list of each frame's values."""
+    function, arguments = expression.function.removeprefix(GATHERING_PREFIX), expression.arguments[:-1]
+    result = arrow_type(expression.type)
+
+    def kernel(*lists: Any) -> Any:
+        sizes = numbers(pc.list_value_length(lists[0])).astype(np.int64)
+        values, ends = [one.flatten() for one in lists], sizes.cumsum()
+        return aggregate_frames(function, values, ends - sizes, ends, lambda: None).cast(result, safe=False)
+
+    inputs = [arrow_type(array_of(argument.type)) for argument in arguments]
+    name = text.kernel((expression.function, *inputs, result), lambda: kernel, inputs, result)
+    return f"{name}({', '.join(f'array_agg({render(argument, text)}){over}' for argument in arguments)})"
 
 
 def _offset(expression: Expression, text: Text) -> str:
@@ -437,9 +449,23 @@ def _refuse_unequal_offsets(frame: Frame, keys: Sequence[SortKey]) -> None:
 
 
 def _frame(frame: Frame, keys: Sequence[SortKey], text: Text) -> str:
+    if _starts_after_its_end(frame, text):
+        if frame.unit == "range":
+            raise SQLParseError("Frame start cannot be after frame end")
+        # The engine fails on such a frame, so it gets another one that is always empty.
+        return f"ROWS BETWEEN {sys.maxsize} PRECEDING AND {sys.maxsize} PRECEDING"
     has_fractions = frame.unit == "range" and any(key.expression.type.kind in _FRACTIONAL for key in keys)
     start, end = (_bound(bound, text, has_fractions=has_fractions) for bound in (frame.start, frame.end))
     return f"{frame.unit.upper()} BETWEEN {start} AND {end}"
+
+
+def _starts_after_its_end(frame: Frame, text: Text) -> bool:
+    if frame.start.kind != frame.end.kind or frame.start.offset is None or frame.end.offset is None:
+        return False
+    start, end = (_frame_distance(offset, text) for offset in (frame.start.offset, frame.end.offset))
+    if isinstance(start, list):
+        start, end = order_key(start, INTERVAL), order_key(end, INTERVAL)
+    return bool(start < end if frame.start.kind == "preceding" else start > end)
 
 
 _FRACTIONAL: Final = FLOAT_KINDS | {"numeric"}
@@ -449,15 +475,20 @@ def _bound(bound: FrameBound, text: Text, *, has_fractions: bool) -> str:
     kind = bound.kind.replace("_", " ").upper()
     if bound.offset is None:
         return kind
-    value = value_of(bound.offset, NO_COLUMNS, text.context)
-    if isinstance(value, list):
-        months, days, milliseconds = value
-        shown = f"INTERVAL '{months} months {days} days {milliseconds / 1000:.3f} seconds'"
-    elif value is None:
+    distance = _frame_distance(bound.offset, text)
+    if isinstance(distance, list):
+        months, days, milliseconds = distance
+        return f"INTERVAL '{months} months {days} days {milliseconds / 1000:.3f} seconds' {kind}"
+    return f"{format(distance, 'f') if has_fractions else int(distance)} {kind}"
+
+
+def _frame_distance(offset: Expression, text: Text) -> Any:
+    """Return the offset of a frame as a decimal, or as the parts of an interval. Raises SQLParseError."""
+    value = value_of(offset, NO_COLUMNS, text.context)
+    if value is None:
         raise SQLParseError("Frame offset must not be null")
-    elif not 0 <= float(value) < math.inf:
+    if isinstance(value, list):
+        return value
+    if not 0 <= float(value) < math.inf:
         raise SQLParseError("Frame offset must be finite and must not be negative")
-    else:
-        number = decimal_of(value).copy_abs()
-        shown = format(number, "f") if has_fractions else str(int(number))
-    return f"{shown} {kind}"
+    return decimal_of(value).copy_abs()

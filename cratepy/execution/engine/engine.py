@@ -41,6 +41,7 @@ from cratepy.execution.engine.sessions import SessionKind, Sessions, Way, hash_f
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
 from cratepy.execution.engine.substitution import substituted
+from cratepy.execution.engine.window_stages import split_windows
 from cratepy.functions.engine_casts import arrow_cast
 from cratepy.functions.evaluate import children, value_of
 from cratepy.model.access_paths import AccessPath, is_open
@@ -303,6 +304,7 @@ class Engine:
     ) -> _Fragment:
         bound, inputs = bind(relation, given, context)
         flat = apply_comparison_keys(without_subqueries(bound))
+        flat = split_windows(flat, context, prefers_streaming=way in NARROW_BATCH_ROWS)
         memory_bytes = self.memory_of(context)
         text = Text(context, notes, memory_bytes)
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)

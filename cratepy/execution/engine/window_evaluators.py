@@ -1,93 +1,124 @@
-"""Window functions whose arguments differ from row to row: ``lag(x, n)``, ``lead(x, 1, y)``, ``nth_value(x, n)``, ``ntile(n)``.
+"""Computes the window functions of the second stage of :mod:`cratepy.execution.engine.window_stages` with NumPy.
 
-The engine's own take constants only. These are its user-defined window functions: for each partition the engine makes an
-evaluator and gives it the arguments of all rows, in order. What an argument means is PostgreSQL's: a NULL offset gives NULL,
-a negative one looks the other way, and ntile takes its number from the first row of the partition. Only nth_value has no
-error for what is no number of a row, but NULL, as in CrateDB.
+An evaluator is a user-defined window function of the engine. It is called once, with the rows of all partitions in
+order. After the function's own arguments it gets each row's number in its partition. For RANGE and GROUPS frames it
+also gets the number of rows of the partition up to the end of the frame, and the number of rows in the frame.
+
+The arguments mean what they mean in PostgreSQL: a NULL offset gives NULL, a negative one looks the other way, and ntile
+takes its number from the first row of the partition. As in CrateDB, nth_value is NULL for a number below 1.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.errors import CrateError, SQLParseError
-from cratepy.execution.engine.kernels import Notes, Stopped
+from cratepy.errors import SQLParseError
+from cratepy.execution.engine.kernels import Notes
+from cratepy.functions.frame_aggregates import aggregate_frames
+from cratepy.functions.kernel_results import flags, numbers
 
 if TYPE_CHECKING:
     from datafusion import WindowUDF
 
-#: The arguments of a partition, a column each, and its number of rows → the results.
-Evaluate = Callable[[list[Any], int], Any]
+#: The distances from a row to the first and to the last row of its ROWS frame; None stands for another kind of frame.
+RowOffsets = tuple[int, int] | None
 
 
 def window_function(
-    name: str, function: str, arguments: list[Any], result: Any, notes: Notes, *, ignores_nulls: bool
+    name: str,
+    function: str,
+    arguments: list[Any],
+    result: Any,
+    notes: Notes,
+    *,
+    offsets: RowOffsets,
+    ignores_nulls: bool,
 ) -> WindowUDF:
-    """The function of the engine that computes ``function``, registered as ``name``."""
+    """Return the function of the engine that computes ``function``, registered as ``name``."""
     from datafusion.user_defined import WindowEvaluator, udwf  # as late as the engine's session
 
-    def noted(compute: Callable[..., Any], *given: Any) -> Any:
-        if notes.is_stopped:
-            raise Stopped
-        try:
-            return compute(*given)
-        except CrateError as error:
-            notes.error = notes.error or error
-            raise
+    def evaluate(columns: list[Any]) -> Any:
+        given = columns[: -3 if offsets is None else -1]
+        starts, ends = _frames([numbers(column) for column in columns[len(given) :]], offsets)
+        match function:
+            case "lag" | "lead":
+                return _shift(given, starts, ends, 1 if function == "lead" else -1, ignores_nulls=ignores_nulls)
+            case "first_value" | "last_value" | "nth_value":
+                return _pick(given, starts, ends, is_last=function == "last_value", ignores_nulls=ignores_nulls)
+            case "ntile":
+                return _ntile(given[0], starts, ends)
+        return aggregate_frames(function, given, starts, ends, partial(notes.wait, 0)).cast(result, safe=False)
 
-    class Partition(WindowEvaluator):
-        """All rows at once."""
-
+    class Evaluator(WindowEvaluator):
         def evaluate_all(self, values: list[Any], num_rows: int) -> Any:
-            return noted(_all_rows(function, ignores_nulls=ignores_nulls), values, num_rows)
+            return notes.guarded(evaluate, values)
 
-    class Frames(WindowEvaluator):
-        """Row by row, each with the frame it sees."""
-
-        def __init__(self) -> None:
-            self._row = -1
-
-        def uses_window_frame(self) -> bool:
-            return True
-
-        def evaluate(self, values: list[Any], eval_range: tuple[int, int]) -> Any:
-            self._row += 1
-            return noted(_nth, values, self._row, eval_range, ignores_nulls)
-
-    evaluator = Frames if function == "nth_value" else Partition
-    return udwf(evaluator, arguments, result, "immutable", name)
+    return udwf(Evaluator, arguments, result, "immutable", name)
 
 
-def _all_rows(function: str, *, ignores_nulls: bool) -> Evaluate:
-    if function == "ntile":
-        return _ntile
-    direction = 1 if function == "lead" else -1
-    return lambda values, rows: _shifted(values, rows, direction, ignores_nulls=ignores_nulls)
+def _frames(measures: list[np.ndarray], offsets: RowOffsets) -> tuple[np.ndarray, np.ndarray]:
+    """Return the position of the first row of each row's frame, and the position after its last row."""
+    row_numbers = measures[0]
+    rows = np.arange(len(row_numbers))
+    partition_starts = rows - row_numbers + 1
+    firsts = np.flatnonzero(row_numbers == 1)
+    sizes = np.diff(firsts, append=len(rows))
+    assert np.array_equal(partition_starts, firsts.repeat(sizes)), "the rows are not in the order of the first stage"
+    if offsets is None:
+        ends = partition_starts + measures[1]
+        return ends - measures[2], ends
+    partition_ends = (firsts + sizes).repeat(sizes)
+    before, after = (max(-len(rows), min(offset, len(rows))) for offset in offsets)
+    starts = (rows + before).clip(partition_starts, partition_ends)
+    return starts, (rows + after + 1).clip(starts, partition_ends)
 
 
-def _shifted(values: list[Any], rows: int, direction: int, *, ignores_nulls: bool) -> Any:
-    """lag and lead: the value so many rows away, the default where there is no such row."""
-    in_flight, offsets = values[0].type, values[1]
-    at_rest = _with_plain_texts(in_flight)
-    value = values[0].cast(at_rest)
-    here = np.arange(rows)
-    steps = direction * offsets.fill_null(0).to_numpy(zero_copy_only=False).astype(np.int64)
+def _shift(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, direction: int, *, ignores_nulls: bool) -> Any:
+    """Compute lag or lead: the value so many rows away, or the default where the partition has no such row."""
+    values, offsets, *default = arguments
+    rows = np.arange(len(values))
+    steps = direction * numbers(offsets).astype(np.int64)
+    positions = rows + steps
     if ignores_nulls:
-        places = _skipping(np.flatnonzero(value.is_valid().to_numpy(zero_copy_only=False)), here, steps)
-    else:
-        places = here + steps
-    is_there = (places >= 0) & (places < rows)
-    is_null = offsets.is_null().to_numpy(zero_copy_only=False)
-    if len(values) > 2:
-        value = pa.concat_arrays([value, values[2].cast(at_rest)])
-        places = np.where(is_there, places, rows + here)
-    else:
-        is_null = is_null | ~is_there
-    return value.take(pa.array(places, mask=is_null)).cast(in_flight)
+        known, known_before = _known_rows(values)
+        ranks = np.where(steps < 0, known_before[:-1], known_before[1:] - 1) + steps
+        positions = np.where(steps == 0, rows, np.where(ranks < 0, -1, known.take(ranks, mode="clip")))
+    is_found = (positions >= starts) & (positions < ends)
+    is_null = flags(offsets.is_null())
+    if not default:
+        return _take([values], positions, is_null | ~is_found)
+    return _take([values, *default], np.where(is_found, positions, len(rows) + rows), is_null)
+
+
+def _pick(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, *, is_last: bool, ignores_nulls: bool) -> Any:
+    """Compute first_value, last_value or nth_value."""
+    values, *number = arguments
+    known = np.arange(len(values))
+    if ignores_nulls:
+        known, known_before = _known_rows(values)
+        starts, ends = known_before[starts], known_before[ends]
+    ranks = ends - 1 if is_last else starts + numbers(number[0]) - 1 if number else starts
+    return _take([values], known.take(ranks, mode="clip"), (ranks < starts) | (ranks >= ends))
+
+
+def _known_rows(values: Any) -> tuple[np.ndarray, np.ndarray]:
+    """Return the positions of the values that are not NULL, and how many of those lie before each position.
+
+    Both arrays also have an entry for the position after the last row.
+    """
+    is_known = flags(values.is_valid())
+    return np.append(np.flatnonzero(is_known), len(values)), np.append(0, is_known.cumsum())
+
+
+def _take(arrays: list[Any], positions: np.ndarray, is_null: np.ndarray) -> Any:
+    """Return the values at positions of the arrays laid end to end."""
+    plain = _with_plain_texts(arrays[0].type)
+    values = pa.concat_arrays([array.cast(plain) for array in arrays])
+    return values.take(pa.array(positions, mask=is_null)).cast(arrays[0].type)
 
 
 def _with_plain_texts(kind: Any) -> Any:
@@ -97,36 +128,14 @@ def _with_plain_texts(kind: Any) -> Any:
     return pa.string() if kind == pa.string_view() else kind
 
 
-def _skipping(known: Any, here: Any, steps: Any) -> Any:
-    """The places of the values so many steps away if rows with NULL are none; -1: there is none."""
-    before, through = np.searchsorted(known, here, "left"), np.searchsorted(known, here, "right")
-    ranks = np.where(steps < 0, before + steps, through - 1 + steps)
-    is_there = (ranks >= 0) & (ranks < len(known))
-    found = np.append(known, -1)[np.where(is_there, ranks, len(known))]
-    return np.where(steps == 0, here, found)
-
-
-def _nth(values: list[Any], row: int, frame: tuple[int, int], ignores_nulls: bool) -> Any:
-    value, number = values[0], values[1][row].as_py()
-    if number is None or number <= 0:
-        return pa.scalar(None, value.type)
-    start, stop = frame
-    if not ignores_nulls:
-        place = start + number - 1
-        return value[place] if place < stop else pa.scalar(None, value.type)
-    known = np.flatnonzero(value.slice(start, stop - start).is_valid().to_numpy(zero_copy_only=False))
-    return value[start + int(known[number - 1])] if number <= len(known) else pa.scalar(None, value.type)
-
-
-def _ntile(values: list[Any], rows: int) -> Any:
-    """Buckets whose sizes differ by one at most, the larger ones first."""
-    buckets = values[0][0].as_py()
-    if buckets is None:
-        return pa.nulls(rows, pa.int32())
-    if buckets <= 0:
+def _ntile(counts: Any, starts: np.ndarray, ends: np.ndarray) -> Any:
+    """Divide each partition into buckets whose sizes differ by one at most, the larger ones first."""
+    is_null = flags(counts.is_null())[starts]
+    buckets = np.where(is_null, 1, numbers(counts)[starts])
+    if (buckets <= 0).any():
         raise SQLParseError("argument of ntile must be greater than zero")
-    size, larger = divmod(rows, buckets)
-    here = np.arange(rows)
+    size, larger = np.divmod(ends - starts, buckets)
+    rows = np.arange(len(starts)) - starts
     edge = larger * (size + 1)
-    rest = larger + (here - edge) // max(size, 1)
-    return pa.array(np.where(here < edge, here // (size + 1), rest) + 1, pa.int32())
+    rest = larger + (rows - edge) // np.maximum(size, 1)
+    return pa.array(np.where(rows < edge, rows // (size + 1), rest) + 1, pa.int32(), mask=is_null)

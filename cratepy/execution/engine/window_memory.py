@@ -7,10 +7,14 @@ from typing import Final
 
 import pyarrow as pa
 
-from cratepy.execution.engine.expressions import Text
+from cratepy import limits
+from cratepy.execution.engine.batch_sizes import BatchTooLarge
+from cratepy.execution.engine.expressions import Text, render
 from cratepy.execution.engine.failures import exhausted
+from cratepy.execution.engine.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX, can_stream
+from cratepy.functions.kernel_results import numbers
 from cratepy.functions.registry import window_of
-from cratepy.model.expressions import Expression, Window
+from cratepy.model.expressions import Window
 from cratepy.model.relations import WindowCalculation, output_columns
 
 _VALUE_BYTES: Final = 16
@@ -18,10 +22,29 @@ _NEED_THE_COUNT: Final = frozenset({"percent_rank", "cume_dist", "ntile"})
 
 
 def input_check(relation: WindowCalculation, rows_max: float, text: Text) -> str | None:
-    """A condition that counts the rows, and raises CircuitBreaking at too many; None if there cannot be so many."""
+    """Return a condition on the input rows that raises before the windows take too much memory; None if they cannot."""
+    windows = [item.expression for item in relation.items if isinstance(item.expression, Window)]
     room = text.memory_bytes // (_VALUE_BYTES * len(output_columns(relation)))
-    if rows_max <= room or not any(_holds_all(item.expression) for item in relation.items):
-        return None
+    checks = [_frame_check(window, text) for window in windows if window.function.startswith(GATHERING_PREFIX)]
+    if rows_max > room and (holders := [window for window in windows if _holds_all(window)]):
+        checks.append(_row_count_check(room, text, may_restart=all(map(_has_streaming_form, holders))))
+    return " AND ".join(checks) or None
+
+
+def _frame_check(window: Window, text: Text) -> str:
+    """Bound the frames that are gathered as lists: the engine makes those of all peers of a row at once."""
+
+    def check(sizes: pa.Array) -> pa.Array:
+        if numbers(sizes).max(initial=0) > limits.GATHERED_FRAME_ROWS_MAX:
+            raise exhausted(text.context.job_id, text.memory_bytes)
+        return pa.repeat(True, len(sizes))
+
+    name = text.kernel("frame size", lambda: check, [pa.int64()], pa.bool_(), is_volatile=True)
+    return f"{name}({render(window.arguments[-1], text)})"
+
+
+def _row_count_check(room: int, text: Text, *, may_restart: bool) -> str:
+    """Count the rows. At too many the fragment starts again in small batches if it can stream, and fails otherwise."""
     lock, seen = threading.Lock(), 0
 
     def count(rows: pa.Array) -> pa.Array:
@@ -29,14 +52,19 @@ def input_check(relation: WindowCalculation, rows_max: float, text: Text) -> str
         with lock:
             seen += len(rows)
         if seen > room:
-            raise exhausted(text.context.job_id, text.memory_bytes)
+            raise BatchTooLarge(f"{seen} rows") if may_restart else exhausted(text.context.job_id, text.memory_bytes)
         return pa.repeat(True, len(rows))
 
     return f"{text.kernel(count, lambda: count, [pa.float64()], pa.bool_(), is_volatile=True)}(random())"
 
 
-def _holds_all(window: Expression) -> bool:
-    assert isinstance(window, Window)
+def _has_streaming_form(window: Window) -> bool:
+    return window.function.startswith(EVALUATOR_PREFIX) and can_stream(window)
+
+
+def _holds_all(window: Window) -> bool:
+    if window.function.startswith(EVALUATOR_PREFIX):
+        return True
     if window_of(window.function) is not None:
         return window.function in _NEED_THE_COUNT
     return not window.order_by if window.frame is None else window.frame.end.kind == "unbounded_following"
