@@ -18,7 +18,6 @@ from cratepy.cluster.snapshots import known_repository
 from cratepy.errors import RepositoryFailed
 from cratepy.execution.outside import Outside
 from cratepy.execution.snapshots.places import RepositoryPlaces
-from cratepy.execution.store_proxy import StoreProxy
 from cratepy.execution.throttle import Throttle
 from cratepy.model.repositories import Repository
 from cratepy.storage.repository.directories import DirectoryStore
@@ -79,6 +78,8 @@ class Repositories:
         return SnapshotLibrary(store, is_packed=settings.get("compress") is not False)
 
     def _open_remote(self, repository: Repository) -> RemoteStore:
+        from cratepy.execution.store_proxy import StoreProxy  # Most nodes never need an HTTP client.
+
         settings = repository.settings
         # The operator has allowed the address of a ``url`` repository in the node's settings.
         named_by = "superuser" if repository.type == "url" else repository.named_by
