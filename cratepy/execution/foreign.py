@@ -1,30 +1,24 @@
-"""Asks other databases, through asyncpg on an asyncio loop beside trio. Each scan has a connection and a read-only transaction of its own."""
+"""Reads foreign tables. Each scan has a connection of its own, and takes the rows as the server streams them."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import datetime
 import itertools
-import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from decimal import Decimal
-from typing import Any, Final
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final
 
-import asyncpg
 import pyarrow as pa
 import trio
 
 from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, RelationUnknown, RemoteFailed
 from cratepy.execution.batches import batch_of
+from cratepy.execution.database_client import FAILURES, DatabaseAddress, DatabaseConnection, connect
 from cratepy.execution.engine.constants import constant_values
-from cratepy.execution.engine.loop import LoopThread
-from cratepy.execution.files.parquet_rows import raw_value
+from cratepy.execution.foreign_types import adapt_sql, decode_column, describing_sql, is_read_in_binary
 from cratepy.execution.outside import Outside
-from cratepy.execution.writes.values import all_exact, column_of_raw_values
-from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, arrow_schema, arrow_type
-from cratepy.model.canonical_texts import bytea_text
+from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, arrow_schema
 from cratepy.model.catalog_objects import ForeignTable, UserMapping
 from cratepy.model.external import ForeignQuery, connection_options
 from cratepy.model.names import RelationName
@@ -32,7 +26,6 @@ from cratepy.model.plan import ImportSchemaPlan, StatementContext
 from cratepy.model.relations import ExternalScan, output_columns
 from cratepy.model.state import ClusterState
 from cratepy.model.types import (
-    DATE,
     JSON,
     JSON_TEXT_KINDS,
     NUMERIC_KINDS,
@@ -40,20 +33,21 @@ from cratepy.model.types import (
     REAL,
     TEXT,
     TIMESTAMP_KINDS,
-    TIMESTAMPTZ,
     TYPE_NAMES,
     DataType,
     Field,
     array_of,
     numeric,
     object_of,
+    type_oid,
 )
+from cratepy.protocols.postgres.binary import binary_encoder
+from cratepy.protocols.postgres.client import ResultColumn, decode_rows
 
 _COLUMNS: Final = """
     SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int, numeric_scale::int
     FROM information_schema.columns WHERE table_schema::text = $1 AND column_name NOT LIKE '%[''%' ORDER BY 1, ordinal_position
 """
-_EPOCH: Final = datetime.datetime(1970, 1, 1)
 #: Types that are imported as they are. Others become texts.
 _IMPORTED: Final = (
     NUMERIC_KINDS
@@ -69,7 +63,6 @@ class ForeignDatabases:
 
     def __init__(self, outside: Outside, state: Callable[[], ClusterState]) -> None:
         self._outside, self._state = outside, state
-        self._loop = LoopThread("foreign-loop")
         self._connections = trio.Semaphore(limits.FOREIGN_CONNECTIONS_MAX)
 
     async def read(
@@ -80,22 +73,27 @@ class ForeignDatabases:
         take: Callable[[pa.RecordBatch], Awaitable[bool]],
     ) -> None:
         values = constant_values(query.parameters, context)
-
-        async def begin(connection: Any) -> Any:
-            await connection.transaction(readonly=True).start()
-            return await connection.cursor(query.sql, *map(_parameter, values, (one.type for one in query.parameters)))
-
+        parameters = [
+            (type_oid(one.type), None if value is None else binary_encoder(one.type)(value))
+            for one, value in zip(query.parameters, values, strict=True)
+        ]
         async with self._connection(query.server, query.user, f"Foreign table {scan.table}") as connection:
-            cursor = await self._loop.run(begin(connection))
-            while rows := await self._loop.run(cursor.fetch(limits.FOREIGN_BATCH_ROWS)):
-                if not await take(await trio.to_thread.run_sync(_batch, rows, scan)):
+            if not connection.is_crate:
+                await connection.fetch("BEGIN READ ONLY")
+            remote = await connection.describe(describing_sql(query)) if query.columns else []
+            sql = adapt_sql(query, remote, values, is_crate=connection.is_crate)
+            columns = await connection.describe(sql, [oid for oid, _ in parameters])
+            await connection.start(sql, parameters, list(map(is_read_in_binary, columns)))
+            while rows := await connection.next_rows():
+                if not await take(await trio.to_thread.run_sync(_batch, rows, columns, scan)):
                     return
 
     async def tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
         async with self._connection(plan.server, user, f"Schema {plan.remote_schema}") as connection:
-            rows = await self._loop.run(connection.fetch(_COLUMNS, plan.remote_schema))
+            cells = await trio.to_thread.run_sync(decode_rows, await connection.fetch(_COLUMNS, plan.remote_schema), 6)
+            rows = [[(cell or b"").decode() for cell in row] for row in zip(*cells, strict=True)]
         found = {
-            table: tuple(Field(row[1], _imported(*row[2:])) for row in own)
+            table: tuple(Field(row[1], _imported(row[2], row[3], int(row[4] or 0), int(row[5] or 0))) for row in own)
             for table, own in itertools.groupby(rows, lambda row: row[0])
         }
         missing = set(plan.tables) - found.keys() if plan.is_limited else ()
@@ -115,7 +113,7 @@ class ForeignDatabases:
         ]
 
     @contextlib.asynccontextmanager
-    async def _connection(self, server: str, user: str, what: str) -> AsyncIterator[Any]:
+    async def _connection(self, server: str, user: str, what: str) -> AsyncIterator[DatabaseConnection]:
         state = self._state()
         mappings = {one.name.name: one.options for one in state.defined(UserMapping) if one.server == server}
         options = {
@@ -123,80 +121,34 @@ class ForeignDatabases:
             **connection_options(state.server(server).options),
             **mappings.get(user, mappings.get("public", {})),
         }
-        connection = None
+        address = DatabaseAddress(
+            host=options["host"],
+            port=int(options["port"]),
+            database=options.get("dbname", options["user"]),
+            user=options["user"],
+            password=options.get("password", ""),
+            sslmode=options.get("sslmode", "verify-full" if options.get("ssl") == "true" else "prefer"),
+        )
         async with self._connections:
             try:
-                addresses = await trio.to_thread.run_sync(
-                    self._outside.resolve_database, options["host"], user, abandon_on_cancel=True
-                )
-                connection = await self._loop.run(_connect(options, addresses))
-                yield connection
-            except CrateError:
-                raise
-            except Exception as error:  # Whatever answers there may answer anything.
+                with trio.fail_after(limits.REMOTE_TIMEOUT_S):
+                    connection = await connect(address, partial(self._outside.resolve_database, user=user))
+                try:
+                    yield connection
+                finally:
+                    await connection.aclose()
+            except FAILURES as error:
                 raise RemoteFailed(f"{what}, server {server}: {str(error) or type(error).__name__}") from error
-            finally:
-                if connection is not None:
-                    self._loop.start(_close(connection))
 
 
-async def _connect(options: Mapping[str, str], addresses: list[str]) -> Any:
-    """Everything is given, so that nothing is taken from the node's environment. A certificate has to be for the name."""
-    mode = options.get("sslmode", "verify-full" if options.get("ssl") == "true" else "prefer")
-    connection = await asyncpg.connect(
-        host=options["host"] if mode == "verify-full" else addresses,
-        port=int(options["port"]),
-        database=options.get("dbname", options["user"]),
-        user=options["user"],
-        password=options.get("password", ""),
-        ssl=ssl.create_default_context() if mode == "verify-full" else mode,
-        timeout=limits.REMOTE_TIMEOUT_S,
-        server_settings={"application_name": "cratepy", "timezone": "UTC"},
-    )
-    await connection.set_type_codec(
-        "interval",
-        schema="pg_catalog",
-        format="tuple",
-        encoder=tuple,
-        decoder=lambda parts: [*parts[:2], parts[2] // 1000],
-    )
-    return connection
-
-
-async def _close(connection: Any) -> None:
-    """A query that was given up is cancelled on the other side first."""
-    await asyncio.sleep(0)
-    try:
-        await asyncio.wait_for(connection.close(), limits.REMOTE_TIMEOUT_S)
-    finally:
-        connection.terminate()
-
-
-def _parameter(value: Any, kind: DataType) -> Any:
-    if value is None or not (kind.is_timestamp or kind.kind in ("date", "numeric")):
-        return value
-    if kind.kind == "numeric":
-        return Decimal(value)
-    moment = _EPOCH + datetime.timedelta(milliseconds=value)
-    return moment.date() if kind == DATE else moment.replace(tzinfo=datetime.UTC if kind == TIMESTAMPTZ else None)
-
-
-def _batch(rows: list[Any], scan: ExternalScan) -> pa.RecordBatch:
-    arrays = []
-    for column in scan.columns:
-        errors: dict[int, CrateError] = {}
-        values = [row[f"c{column.id}"] for row in rows]
-        values = values if all_exact(values, column.type.kind) else list(map(_plain, values))
-        arrays.append(column_of_raw_values(values, column.type, errors).cast(arrow_type(column.type)))
-        if errors:
-            raise ConversionError(f"Column {column.name} of foreign table {scan.table}: {errors[min(errors)].message}")
+def _batch(rows: list[bytes], remote: Sequence[ResultColumn], scan: ExternalScan) -> pa.RecordBatch:
+    cells, arrays = decode_rows(rows, len(remote)), []
+    for place, column in enumerate(scan.columns):
+        try:
+            arrays.append(decode_column(cells[place], remote[place], column.type))
+        except CrateError as error:
+            raise ConversionError(f"Column {column.name} of foreign table {scan.table}: {error.message}") from error
     return batch_of(arrow_schema(output_columns(scan)), arrays, len(rows))
-
-
-def _plain(value: Any) -> Any:
-    if isinstance(value, list | tuple):
-        return list(map(_plain, value))
-    return bytea_text(value) if isinstance(value, bytes) else raw_value(value)
 
 
 def _imported(name: str, own_name: str, precision: int | None, scale: int | None) -> DataType:

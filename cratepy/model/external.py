@@ -67,6 +67,11 @@ class ForeignQuery(msgspec.Struct, frozen=True, kw_only=True, tag_field="$", tag
     table: str
     sql: str = ""
     parameters: tuple[Expression, ...] = ()
+    #: The columns that ``sql`` names, with their declared types.
+    columns: tuple[Field, ...] = ()
+    #: The names of those that it computes with, and of those whose values it compares with each other.
+    compared: tuple[str, ...] = ()
+    keys: tuple[str, ...] = ()
 
 
 def connection_options(options: Mapping[str, str]) -> dict[str, str]:

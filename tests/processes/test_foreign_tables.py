@@ -73,6 +73,60 @@ def test_answers_are_those_of_a_local_table_and_the_work_is_done_there(request, 
         assert error.value.status < 500
 
 
+ODD = """CREATE TABLE odd.finer AS SELECT id, n::numeric(10, 3) AS n, f::float8 AS f, f::float8 AS whole,
+       day::date AS day, at::timestamptz AS at, at::timestamptz AS at_day, digits
+FROM (VALUES (1, 1.009, 1.1, '9999-12-31', '9999-12-31 23:59:59.999', '7'),
+             (2, 1.010, 1.10000000001, '2020-01-01', '2020-01-01 10:00', '07'),
+             (3, 1.004, 1.9, '0001-01-01', '0001-01-01', '10'), (4, NULL, 2, NULL, '2020-01-01 11:00', NULL))
+     AS v (id, n, f, day, at, digits)"""
+DECLARED = "id bigint, n numeric(10, 2), f real, whole int, day date, at timestamptz, at_day date, digits int"
+AGREEING = [
+    *(
+        f"SELECT {column}, count(*), sum(id) FROM {{}} GROUP BY 1 ORDER BY 1"
+        for column in ("n", "f", "whole", "day", "at_day", "digits")
+    ),
+    *(
+        f"SELECT id FROM {{}} WHERE {condition} ORDER BY id"
+        for condition in (
+            *("n = 1.01::numeric(10, 2)", "f = 1.1::real", "whole = 1", "digits > 7", "at_day = '2020-01-01'"),
+            *("day = '9999-12-31'", "day < '9999-12-31'", "day IN ('0001-01-01', '2020-01-01')", "day = at_day"),
+            *("at <= '9999-12-31 23:59:59.999'", "at > '0001-01-01'", "at >= '0001-01-01'"),
+        )
+    ),
+    "SELECT sum(n), sum(whole), count(DISTINCT f), count(DISTINCT day), max(digits), min(at) FROM {}",
+    *(
+        f"SELECT id FROM {{}} ORDER BY {key}, id DESC LIMIT 2"
+        for key in ("n", "whole", "digits", "day DESC NULLS LAST")
+    ),
+]
+
+
+@pytest.mark.parametrize("user", ["postgres", "crate"])
+def test_pushed_down_work_agrees_with_the_declared_values(request, cluster, node, link, user):
+    if user == "postgres":
+        postgres = request.getfixturevalue("postgres")
+        postgres.execute(f"CREATE SCHEMA odd; {ODD}")
+        postgres.execute("INSERT INTO odd.finer (id, day, at) VALUES (5, 'infinity', 'infinity')")
+        postgres.execute("INSERT INTO odd.finer (id, day, at) VALUES (6, '-infinity', '-infinity')")
+    else:
+        node.sql(ODD)
+        node.sql("REFRESH TABLE odd.finer")
+    link(postgres.info.port if user == "postgres" else cluster.nodes[1].psql_port, user)
+    node.sql(f"CREATE FOREIGN TABLE near.finer ({DECLARED}) SERVER next OPTIONS (schema_name 'odd')")
+    node.sql("CREATE TABLE odd.copied AS SELECT * FROM near.finer")
+    node.sql("REFRESH TABLE odd.copied")
+    try:
+        assert node.sql("SELECT n, whole, day::text, digits FROM odd.copied WHERE id < 4 ORDER BY id")["rows"] == [
+            [1.01, 1, "9999-12-31", 7],
+            [1.01, 1, "2020-01-01", 7],
+            [1.0, 1, "0001-01-01", 10],
+        ]
+        for query in AGREEING:
+            assert node.sql(query.format("near.finer"))["rows"] == node.sql(query.format("odd.copied"))["rows"], query
+    finally:
+        node.sql("DROP SCHEMA odd CASCADE")
+
+
 def test_a_server_that_is_slow_or_changed_is_told_of(node, link, postgres):
     postgres.execute("CREATE TABLE far.changing AS SELECT 1 AS a, 2 AS b")
     link(postgres.info.port, "postgres")

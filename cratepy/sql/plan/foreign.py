@@ -1,7 +1,8 @@
 """Writes the queries that foreign tables are read by: with their filters, groups, orders and limits, as far as these mean the same there.
 
 What may differ stays here: the order of texts, which follows the other side's collation, and the equality of timestamps, which have
-microseconds there. Constants travel as parameters. This module loads all of sqlglot, so it is imported by the first foreign table.
+microseconds there. Constants travel as parameters. Columns of another type than the declared one are converted when
+the scan runs (``execution.foreign_types``). This module loads all of sqlglot, so it is imported by the first foreign table.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from cratepy.model.relations import (
     children,
     with_children,
 )
-from cratepy.model.types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS
+from cratepy.model.types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS, Field
 from cratepy.sql.plan.rules.limits import rows_wanted
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import conjunction, is_constant, is_passed_on
@@ -81,13 +82,17 @@ class _Query:
         self._scan, self._origin = scan, origin
         self._parameters: list[Expression] = []
         self._kept: list[Expression] = []
+        #: The other side's names of the columns that the query computes with, and of those that it compares by rows.
+        self._compared: set[str] = set()
+        self._keys: set[str] = set()
         self._select = exp.select().from_(exp.table_(origin.table, origin.schema, quoted=True))
         for condition in conjuncts(scan.filter):
-            before = len(self._parameters)
+            before, compared, keys = len(self._parameters), set(self._compared), set(self._keys)
             try:
                 self._select = self._select.where(self._sql(condition))
             except _Local:
                 del self._parameters[before:]
+                self._compared, self._keys = compared, keys
                 self._kept.append(condition)
 
     def limit(self, keys: Sequence[SortKey], count: Expression | None) -> None:
@@ -98,6 +103,7 @@ class _Query:
             self._select = self._select.order_by(
                 exp.Ordered(this=value, desc=key.is_descending, nulls_first=key.nulls_first)
             )
+        self._note_keys(*(key.expression for key in keys[:-1]))
         self._select = self._select.limit(self._sql(count))
 
     def rows(self) -> ExternalScan:
@@ -107,6 +113,7 @@ class _Query:
         if self._kept or not all(isinstance(key.expression, Column) for key in aggregation.keys):
             raise _Local
         self._select = self._select.group_by(*(self._sql(key.expression, _EQUAL) for key in aggregation.keys))
+        self._note_keys(*(key.expression for key in aggregation.keys))
         items = aggregation.keys + aggregation.aggregates
         if not items:
             raise _Local
@@ -115,13 +122,25 @@ class _Query:
         )
 
     def _giving(self, columns: dict[ScanColumn, Any]) -> ExternalScan:
-        named = [exp.alias_(value, f"c{column.id}") for column, value in columns.items()] or [exp.true()]
-        select = self._select.select(*named)
+        items = [exp.alias_(value, f"c{column.id}") for column, value in columns.items()] or [exp.true()]
+        select = self._select.select(*items)
         # The other side's columns may be called as ours are.
         for column in select.find_all(exp.Column):
             column.set("table", exp.to_identifier(self._origin.table, quoted=True))
-        origin = replace(self._origin, sql=select.sql("postgres"), parameters=tuple(self._parameters))
+        named = {column.name for column in select.find_all(exp.Column)}
+        origin = replace(
+            self._origin,
+            sql=select.sql("postgres"),
+            parameters=tuple(self._parameters),
+            columns=tuple(Field(one.source, one.type) for one in self._scan.columns if one.source in named),
+            compared=tuple(sorted(self._compared)),
+            keys=tuple(sorted(self._keys)),
+        )
         return replace(self._scan, columns=tuple(columns), filter=conjunction(self._kept), origin=origin)
+
+    def _note_keys(self, *expressions: Expression) -> None:
+        ids = {expression.id for expression in expressions if isinstance(expression, Column)}
+        self._keys.update(column.source for column in self._scan.columns if column.id in ids)
 
     def _sql(self, expression: Expression, kinds: Collection[str] = _EQUAL | TIMESTAMP_KINDS) -> Any:
         kind = expression.type.kind
@@ -129,10 +148,14 @@ class _Query:
             raise _Local
         if is_constant(expression):
             self._parameters.append(expression)
-            return exp.cast(exp.Parameter(this=exp.Literal.number(len(self._parameters))), kind, dialect="postgres")
+            parameter = exp.Parameter(this=exp.Literal.number(len(self._parameters)))
+            # Our name of the type, which both PostgreSQL and CrateDB know. sqlglot would write DECIMAL for numeric.
+            return exp.Cast(this=parameter, to=exp.DataType(this=exp.DataType.Type.USERDEFINED, kind=kind))
         match expression:
             case Column():
-                return _column(next(column for column in self._scan.columns if column.id == expression.id))
+                column = next(column for column in self._scan.columns if column.id == expression.id)
+                self._compared.add(column.source)
+                return _column(column)
             case Cast(argument, is_implicit=True) if argument.type.is_integer and kind in (
                 "bigint",
                 "double precision",
@@ -147,8 +170,12 @@ class _Query:
             case Call("op_like", (text, Literal(str(written)) as pattern)) if "\\" not in written:
                 return exp.paren(self._sql(text).like(self._sql(pattern)))
             case Call(name, (left, right)) if name in _COMPARISONS:
+                if not is_constant(left) and not is_constant(right):
+                    self._note_keys(left, right)
                 return exp.paren(self._comparison(name, left, right))
             case InList(operand, items):
+                if not all(map(is_constant, items)):
+                    self._note_keys(operand, *items)
                 return exp.paren(self._sql(operand, _EQUAL).isin(*map(self._sql, items)))
             case Aggregate(name, arguments, filter=None, order_by=()) if name in _AGGREGATES:
                 of = (
@@ -160,6 +187,8 @@ class _Query:
                 )
                 if (expression.is_distinct and name != "count") or (name == "avg" and kind == "numeric"):
                     raise _Local
+                if expression.is_distinct:
+                    self._note_keys(*arguments)
                 value = self._sql(arguments[0], of) if arguments else exp.Star()
                 return _AGGREGATES[name](this=exp.Distinct(expressions=[value]) if expression.is_distinct else value)
         raise _Local

@@ -1,0 +1,147 @@
+"""Foreign tables of a mock that is as strict as CrateDB 6.4 is known to be. No real CrateDB runs in the tests.
+
+It takes no simple queries, no statement but the expected SELECTs, and no row limit in Execute. It has no useful text
+format: CrateDB does not escape quotes in arrays.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import itertools
+import re
+import socketserver
+import ssl
+import struct
+import threading
+
+import pytest
+
+from demo.processes import SqlError
+
+
+def _sized(data):
+    return struct.pack(">i", len(data)) + data
+
+
+def _message(kind, payload=b""):
+    return kind + struct.pack(">i", len(payload) + 4) + payload
+
+
+def _array(oid, *items):
+    return struct.pack(">5i", 1, 0, oid, len(items), 1) + b"".join(map(_sized, items))
+
+
+#: Name, declared type, oid, whether it is readable in binary only, the bytes that are sent, and our value.
+COLUMNS = [
+    ("id", "int", 23, True, struct.pack(">i", 7), 7),
+    ("tags", "text[]", 1015, True, _array(1043, b'"q"', b"b c"), ['"q"', "b c"]),
+    ("sizes", "real[]", 1021, True, _array(700, struct.pack(">f", 1.5)), [1.5]),
+    ("parts", "array(object)", 199, True, _array(114, b'{"a":1}'), [{"a": 1}]),
+    ("grid", "array(array(int))", 114, False, b"[[1],[2,3]]", [[1], [2, 3]]),
+    ("doc", "object", 114, False, b'{"a":1}', {"a": 1}),
+    ("tiny", "byte", 18, False, b"-1", -1),
+    ("address", "ip", 1043, True, b"10.0.0.1", "10.0.0.1"),
+    ("at", "timestamptz", 1184, True, struct.pack(">q", 1_000_000), 946_684_801_000),
+]
+
+
+class _Handler(socketserver.BaseRequestHandler):
+    def handle(self):
+        with contextlib.suppress(OSError, struct.error):
+            self.connection = self.request
+            if self._payload() != struct.pack(">i", 80877103):
+                return  # A cancel request.
+            self.connection.sendall(b"S")
+            with self.server.tls.wrap_socket(self.request, server_side=True) as self.connection:
+                self._log_in()
+                self._answer()
+
+    def _take(self, size):
+        data = b""
+        while len(data) < size and (more := self.connection.recv(size - len(data))):
+            data += more
+        return data
+
+    def _payload(self):
+        return self._take(struct.unpack(">i", self._take(4))[0] - 4)
+
+    def _require(self, is_right, reason):
+        if not is_right:
+            self.connection.sendall(_message(b"E", b"SERROR\0CXX000\0M" + reason.encode() + b"\0\0"))
+            raise ConnectionError(reason)
+
+    def _log_in(self):
+        self._payload()
+        stored = hashlib.md5(b"hushreader").hexdigest().encode()
+        request, expected = {
+            "clear": (struct.pack(">i", 3), b"hush"),
+            "md5": (struct.pack(">i", 5) + b"salt", b"md5" + hashlib.md5(stored + b"salt").hexdigest().encode()),
+        }[self.server.method]
+        self.connection.sendall(_message(b"R", request))
+        self._require((self._take(1), self._payload()) == (b"p", expected + b"\0"), "password authentication failed")
+        ready = _message(b"R", bytes(4)) + _message(b"S", b"crate_version\x006.4.3\0") + _message(b"Z", b"I")
+        self.connection.sendall(ready)
+
+    def _answer(self):
+        send, columns = self.connection.sendall, []
+        while (kind := self._take(1)) not in (b"", b"X"):
+            payload = self._payload()
+            self._require(kind in b"PDBES", f"unexpected message {kind}")
+            if kind == b"P":
+                sql = payload.split(b"\0")[1].decode()
+                self._require(re.fullmatch(r'SELECT .* FROM "doc"\."things"', sql), f"unexpected statement {sql}")
+                names = re.findall(r'"(\w+)"(?:,| AS| FROM)', sql)
+                columns = [next(column for column in COLUMNS if column[0] == name) for name in names]
+                send(_message(b"1"))
+            elif kind == b"D":
+                fields = (b"x\0" + struct.pack(">IhIhih", 0, 0, column[2], -1, -1, 0) for column in columns)
+                send(_message(b"t", bytes(2)) + _message(b"T", struct.pack(">h", len(columns)) + b"".join(fields)))
+            elif kind == b"B":
+                self._require(payload.endswith(b"".join(struct.pack(">h", one[3]) for one in columns)), "other formats")
+                send(_message(b"2"))
+            elif kind == b"E":
+                self._require(payload.endswith(bytes(4)), "a suspended portal does not survive Sync")
+                row = _message(b"D", struct.pack(">h", len(columns)) + b"".join(_sized(one[4]) for one in columns))
+                for _ in itertools.count() if self.server.is_endless else range(1):
+                    send(row * (1000 if self.server.is_endless else 1))
+                send(_message(b"C", b"SELECT 1\0"))
+            else:
+                send(_message(b"Z", b"I"))
+
+
+@pytest.fixture
+def cratedb(cluster, pki):
+    node = cluster.nodes[0]
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Handler) as server:
+        server.method, server.is_endless, server.tls = "clear", False, ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        server.tls.load_cert_chain(pki / "server.pem", pki / "server.key")
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            address = f"host '127.0.0.1', port '{server.server_address[1]}', sslmode 'require'"
+            node.sql(f"CREATE SERVER strict FOREIGN DATA WRAPPER postgres_fdw OPTIONS ({address})")
+            node.sql("""CREATE USER MAPPING FOR crate SERVER strict OPTIONS ("user" 'reader', password 'hush')""")
+            node.sql(f"CREATE FOREIGN TABLE things ({', '.join(f'{c[0]} {c[1]}' for c in COLUMNS)}) SERVER strict")
+            yield server
+        finally:
+            server.shutdown()
+            thread.join()
+            node.sql("DROP SERVER IF EXISTS strict CASCADE")
+
+
+@pytest.mark.parametrize("method", ["clear", "md5"])
+def test_the_types_of_cratedb_are_read_without_a_transaction_or_a_look_up(cluster, cratedb, method):
+    cratedb.method = method
+    assert cluster.nodes[0].sql("SELECT * FROM things")["rows"] == [[column[5] for column in COLUMNS]]
+
+
+def test_rows_are_streamed(cluster, cratedb):
+    cratedb.is_endless = True
+    assert cluster.nodes[0].sql("SELECT id FROM things WHERE abs(id) = 7 LIMIT 2")["rows"] == [[7], [7]]
+
+
+def test_a_certificate_that_nobody_has_vouched_for_is_refused(cluster, cratedb):
+    cluster.nodes[0].sql("ALTER SERVER strict OPTIONS (SET sslmode 'verify-full')")
+    with pytest.raises(SqlError, match="CERTIFICATE_VERIFY_FAILED"):
+        cluster.nodes[0].sql("SELECT id FROM things")
