@@ -114,6 +114,7 @@ class Outgoing:
         self.messages = messages
         self.wire = wire
         self._next_number = 0
+        self._unanswered_pings = 0
         self._waiting: dict[int, trio.lowlevel.Task | _BegunRequest] = {}
         self._streams: dict[int, StreamSender] = {}
 
@@ -185,6 +186,12 @@ class Outgoing:
         """Send a request that is not answered; whether it went out."""
         return self._send_quietly(Kind.NOTICE, 0, encode_request(action, 0, payload))
 
+    def ping(self) -> int:
+        """Send a ping. Return how many were sent before it since the peer was last heard."""
+        self._send_quietly(Kind.PING, 0)
+        self._unanswered_pings += 1
+        return self._unanswered_pings - 1
+
     def open_stream(self, key: str) -> StreamSender:
         """A stream to the peer; it accepts or refuses later."""
         self._next_number += 1
@@ -236,6 +243,7 @@ class Outgoing:
             self._streams.clear()
 
     def _on_frame(self, frame: Frame) -> None:
+        self._unanswered_pings = 0
         match frame.kind:
             case Kind.REPLY | Kind.ERROR:
                 waiting = self._waiting.pop(frame.number, None)

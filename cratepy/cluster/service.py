@@ -26,6 +26,7 @@ from cratepy.cluster.discovery import Discovery
 from cratepy.cluster.driver import LEAVE_ACTION, Driver, Goodbye
 from cratepy.cluster.gateway import Gateway
 from cratepy.cluster.health import HealthMonitor, probe
+from cratepy.cluster.isolation import IsolationMonitor
 from cratepy.cluster.master_requests import KnownMaster, MasterRequests, outcome_unknown
 from cratepy.cluster.network import Network
 from cratepy.cluster.options import ClusterOptions
@@ -113,6 +114,13 @@ class ClusterService:
         self._health = HealthMonitor(
             self._directory.path, self._on_health, probe=lambda path: probe(path, self._directory.files)
         )
+        self._isolation = IsolationMonitor(
+            self.transport,
+            needs_peers=lambda: self.is_joined and not self.has_lease,
+            has_master=lambda: self.has_master,
+            is_quorum=lambda node_ids: self._core is not None and self._core.kernel.is_election_quorum(node_ids),
+            on_cut_off=lambda: self._show(self._state),
+        )
 
     # --- what everybody reads ----------------------------------------------------------------------------------------
 
@@ -129,6 +137,11 @@ class ClusterService:
     @property
     def has_master(self) -> bool:
         return self._master.id is not None
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node has no master and reaches no majority, so that no newer cluster state can be expected."""
+        return self._isolation.is_cut_off
 
     @property
     def is_master(self) -> bool:
@@ -207,6 +220,7 @@ class ClusterService:
                 )
                 nursery.start_soon(bootstrapping.run, self._log.state)
                 nursery.start_soon(self._health.run)
+                nursery.start_soon(self._isolation.run)
                 logger.info("node %s (%s) listens on %s:%d", me.name, me.id, me.host, me.transport_port)
                 task_status.started()
                 await is_stopping.wait()
@@ -362,12 +376,19 @@ class ClusterService:
         """Whether the shards of this node surely are still its own: see :mod:`cratepy.cluster.lease`. Any thread."""
         return self._driver is not None and self._clock.monotonic() < self._driver.lease.until
 
+    @property
+    def may_read_by_key(self) -> bool:
+        """Whether the primaries here that have replicas may answer reads by key now. Any thread."""
+        return self.has_lease or self._answers_without_master
+
     async def wait_lease(self) -> None:
         """Return when reads by key may be answered here. Raises NoMaster: another node may have newer rows."""
         assert self._driver is not None, "shards are opened by its states"
         with trio.move_on_after(limits.LEASE_WAIT_S):
-            while not self.has_lease and not self._answers_without_master:
-                await self._driver.lease_changed.wait()
+            while not (self.may_read_by_key or self.is_cut_off):
+                with trio.move_on_after(limits.ISOLATION_WATCH_S):
+                    await self._driver.lease_changed.wait()
+        if self.may_read_by_key:
             return
         raise NoMaster(
             f"{NO_MASTER}, but not by key: another node may have newer rows. With cluster.no_master_block: write in its "

@@ -256,6 +256,17 @@ class Transport:
         peer = self._peers.get(node_id)
         return node_id == self.node_id or (peer is not None and peer.connection is not None)
 
+    def ping(self, node_id: str) -> int:
+        """Ping a peer. Return how many earlier pings it has left unanswered; 0 if it is not connected."""
+        peer = self._peers.get(node_id)
+        return 0 if peer is None or peer.connection is None else peer.connection.ping()
+
+    def disconnect(self, node_id: str, reason: str) -> None:
+        """Close the connection to a peer, which fails all that waits for it. The peer is connected to again."""
+        peer = self._peers.get(node_id)
+        if peer is not None and peer.connection is not None:
+            peer.connection.wire.close(reason)
+
     def messages(self, node_id: str) -> int:
         """What the node understands, see :data:`~cratepy.protocols.node.messages.MESSAGES`."""
         peer = self._peers.get(node_id)

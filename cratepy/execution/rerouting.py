@@ -9,8 +9,9 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, TypeVar
 
 from cratepy import limits
-from cratepy.errors import RequestTimeout, ShardUnavailable, StaleRouting
+from cratepy.errors import ShardUnavailable, StaleRouting
 from cratepy.execution.access.primary_routing import any_opening
+from cratepy.execution.access.routing_waits import wait_routing
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
 from cratepy.model.plan import CompiledStatement, StatementContext
@@ -61,12 +62,11 @@ class Rerouting:
                 pass  # There are no other copies: the master has to do something about it.
         wanted = stale.shards if isinstance(stale, Unroutable) else ()
         is_opening = any_opening(self._cluster.state, wanted)
-        try:
-            await self._cluster.wait_for(
-                lambda state: state.version > compiled.state_version and not any_opening(state, wanted),
-                timeout_s=limits.SHARDS_STARTED_WAIT_S if is_opening else limits.ROUTING_WAIT_S,
-            )
-        except RequestTimeout:
+        if not await wait_routing(
+            self._cluster,
+            lambda state: state.version > compiled.state_version and not any_opening(state, wanted),
+            timeout_s=limits.SHARDS_STARTED_WAIT_S if is_opening else limits.ROUTING_WAIT_S,
+        ):
             raise unroutable_error(stale) from stale
         return await self.recompile(compiled, context, ())
 

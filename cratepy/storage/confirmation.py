@@ -37,6 +37,8 @@ class Confirmation:
         #: What threads wait for.
         self._awaited_in_threads: list[int] = []
         self._failure: BaseException | None = None
+        #: Counts the calls of :meth:`give_up`, so that waiting threads notice one.
+        self._times_given_up = 0
 
     @property
     def has_ended(self) -> bool:
@@ -94,6 +96,9 @@ class Confirmation:
 
     def give_up(self, failure: BaseException) -> None:
         """Tell all who wait that it will not be known here. On the event loop."""
+        with self._advanced:
+            self._times_given_up += 1
+            self._advanced.notify_all()
         told, self._told = self._told, []
         self._awaited.clear()
         for tell in told:
@@ -111,8 +116,10 @@ class Confirmation:
             try:
                 self._on_wanted()
                 with self._advanced:
+                    before = self._times_given_up
                     self._advanced.wait_for(
-                        lambda: self.seq_no >= seq_no or self._failure is not None, timeout=limits.CONFIRMED_WAIT_S
+                        lambda: self.seq_no >= seq_no or self._failure is not None or self._times_given_up > before,
+                        timeout=limits.CONFIRMED_WAIT_S,
                     )
             finally:
                 self._awaited_in_threads.remove(seq_no)

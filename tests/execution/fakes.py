@@ -116,6 +116,7 @@ class FakeCluster:
     def __init__(self, node_id: str, transport: Transport | None = None) -> None:
         self.node_id = node_id
         self.transport = transport
+        self.is_cut_off = False
         self.state = ClusterState()
         self.appliers: list[Callable[[ClusterState, ClusterState], None]] = []
         self.announcements: list[Callable[[Iterable[TableState], int], None]] = []

@@ -15,6 +15,8 @@ from cratepy import limits
 from cratepy.cluster.pending_reply import PendingReply
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
+    NO_MASTER,
+    NoMaster,
     PartitionUnknown,
     PeerUnavailable,
     RelationUnknown,
@@ -24,6 +26,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.access.primaries import primary_now, started_primary
 from cratepy.execution.access.primary_routing import any_opening, primary_of, settled_after
+from cratepy.execution.access.routing_waits import wait_routing
 from cratepy.execution.durability import Durability
 from cratepy.execution.writes.requests import GET, ShardGet, ShardRows
 from cratepy.model.partitions import full_definition, locate, successor
@@ -131,7 +134,7 @@ class RowReader:
         copy = self._store.shard(definition.uuid, shard)
         if copy is None or copy.allocation_id != primary.allocation_id or copy.is_sealed:
             return None
-        if copy.confirmation is not None and not self._cluster.has_lease:
+        if copy.confirmation is not None and not self._cluster.may_read_by_key:
             return None  # Another copy may have become the primary: ``_read_shard`` waits until that is known.
         return copy
 
@@ -204,7 +207,7 @@ class RowReader:
     ) -> None:
         try:
             rows = await self._read_shard(wanted)
-        except (ShardUnavailable, RelationUnknown) as error:
+        except (ShardUnavailable, RelationUnknown, NoMaster) as error:
             failures.append(error)
             siblings.cancel()
             return
@@ -234,8 +237,9 @@ class RowReader:
                 if not any_opening(state, pending):
                     raise
                 last = error
-            with trio.move_on_after(limits.WRITE_RETRY_MAX_S):
-                await self._cluster.wait_for(settled_after(state, pending), timeout_s=limits.REQUEST_TIMEOUT_S)
+            await wait_routing(self._cluster, settled_after(state, pending), timeout_s=limits.WRITE_RETRY_MAX_S)
+            if self._cluster.is_cut_off:
+                raise NoMaster(f"{NO_MASTER}, but not by key from [{definition.name}][{shard}]: {last}") from last
         raise ShardUnavailable(f"[{definition.name}][{shard}] cannot be read: {last}") from last
 
     async def _wait_unsealed(self, definition: TableDefinition) -> ClusterState:
@@ -245,10 +249,8 @@ class RowReader:
             table = state.tables.get(definition.uuid)
             return table is None or not table.definition.is_sealed
 
-        try:
-            await self._cluster.wait_for(is_open, timeout_s=limits.REQUEST_TIMEOUT_S)
-        except RequestTimeout:
-            raise ShardUnavailable(f"[{definition.name}] is being resized, and no master has finished that") from None
+        if not await wait_routing(self._cluster, is_open, timeout_s=limits.REQUEST_TIMEOUT_S):
+            raise ShardUnavailable(f"[{definition.name}] is being resized, and no master has finished that")
         return self._cluster.state
 
     async def _read_resized(self, wanted: WantedRows, resized: TableDefinition) -> list[Row | None]:
@@ -298,7 +300,7 @@ class RowReader:
         """A few rows are answered at once if they are durable; all else is waited for by a task."""
         if len(request.ids) <= limits.GET_INLINE_KEYS:
             copy = primary_now(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
-            if copy is not None and not copy.is_sealed and (copy.confirmation is None or self._cluster.has_lease):
+            if copy is not None and not copy.is_sealed and (copy.confirmation is None or self._cluster.may_read_by_key):
                 rows, unsynced = _wanted(copy, request).read(copy)
                 if not unsynced:
                     return _found(copy, rows)
@@ -310,7 +312,7 @@ class RowReader:
         )
         if copy is None:
             return ShardRows(status="stale")
-        if copy.confirmation is not None and not self._cluster.has_lease:
+        if copy.confirmation is not None and not self._cluster.may_read_by_key:
             await self._cluster.wait_lease()
             if not copy.is_leading:
                 return ShardRows(status="stale")

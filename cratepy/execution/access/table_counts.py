@@ -22,6 +22,7 @@ from cratepy.errors import (
     StaleRouting,
 )
 from cratepy.execution.access.primary_routing import any_opening, settled_after
+from cratepy.execution.access.routing_waits import wait_routing
 from cratepy.execution.access.searchable_copies import SearchableCopies
 from cratepy.execution.upkeep.refresh import wake
 from cratepy.execution.writes.requests import COUNT, Counted, ShardsOf
@@ -71,8 +72,9 @@ class TableCounts:
                     raise
                 silent.clear()  # There are no others: they may be back in a moment.
                 last = error
-            with trio.move_on_after(limits.WRITE_RETRY_MAX_S):
-                await self._cluster.wait_for(settled_after(state, wanted), timeout_s=limits.REQUEST_TIMEOUT_S)
+            await wait_routing(self._cluster, settled_after(state, wanted), timeout_s=limits.WRITE_RETRY_MAX_S)
+            if self._cluster.is_cut_off:
+                break
         raise ShardUnavailable(f"[{leaf.table}] cannot be counted: {last}") from last
 
     async def _count(self, leaf: RowCount, state: ClusterState, silent: Set[str]) -> int:

@@ -287,7 +287,7 @@ class Replicator:
             if not late:
                 return True
             waited_s = self._clock.monotonic() - begun
-            if waited_s >= limits.CONFIRMED_TIMEOUT_S:
+            if self._is_overdue(waited_s):
                 raise CopiesBehind(f"[{copy.definition.name}][{copy.shard}]: {len(late)} replicas do not answer")
             for name in late:
                 if name not in links and name not in led.leaving:
@@ -300,6 +300,10 @@ class Replicator:
         return copy.is_leading
 
     # --- waiting -----------------------------------------------------------------------------------------------------
+
+    def _is_overdue(self, waited_s: float) -> bool:
+        """Whether to stop waiting for replicas. A node that is cut off cannot have a silent replica marked as stale."""
+        return waited_s >= (limits.NO_MASTER_PATIENCE_S if self._cluster.is_cut_off else limits.CONFIRMED_TIMEOUT_S)
 
     def _wake(self, key: _Key) -> None:
         """Somebody waits for the copies of a shard. Any thread."""
@@ -374,15 +378,17 @@ class Replicator:
         while True:
             await trio.sleep(limits.REPLICA_WATCH_S)
             now = self._clock.monotonic()
-            before, since = since, {}
+            before, since, is_cut_off = since, {}, self._cluster.is_cut_off
             for key, led in self._led.items():
                 awaited = led.group.confirmation.first_awaited
+                if awaited < 0 and is_cut_off:
+                    awaited = led.group.confirmation.awaited  # A refresh on a thread would wait in vain, too.
                 if awaited < 0:
                     continue
                 begun, at = before.get(key, (awaited, now))
                 since[key] = (begun, at) if begun == awaited else (awaited, now)
                 waited_s = now - since[key][1]
-                if waited_s >= limits.CONFIRMED_TIMEOUT_S:
+                if self._is_overdue(waited_s):
                     led.group.confirmation.give_up(primary_changed(led.group.shard))
                 elif waited_s >= limits.REPLICA_PATIENCE_S:
                     for name in led.group.behind():

@@ -34,6 +34,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.access.key_reads import KeyReads
 from cratepy.execution.access.primary_routing import newer_than
+from cratepy.execution.access.routing_waits import wait_routing
 from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.cpu import Workers
 from cratepy.execution.durability import Durability
@@ -298,8 +299,9 @@ class WriteService:
                 return Result(rowcount=len(tables))
             pending = set(missing)
             if attempt + 1 < limits.ROUTING_RETRIES_MAX:
-                with trio.move_on_after(limits.WRITE_RETRY_MAX_S):
-                    await self._cluster.wait_for(newer_than(state), timeout_s=limits.REQUEST_TIMEOUT_S)
+                await wait_routing(self._cluster, newer_than(state), timeout_s=limits.WRITE_RETRY_MAX_S)
+            if self._cluster.is_cut_off:
+                break
         raise ShardUnavailable(f"[{missing[0][0]}][{missing[0][1]}] could not be reached")
 
     async def _ask(

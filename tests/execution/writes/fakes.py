@@ -211,6 +211,7 @@ class FakeCluster:
         self.node_id = node_id
         self.transport = transport
         self.has_master = True
+        self.is_cut_off = False
         self._shared = shared
 
     @property
