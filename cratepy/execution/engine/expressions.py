@@ -42,7 +42,16 @@ from cratepy.execution.engine.quantified import (
     membership,
     repeated,
 )
-from cratepy.execution.engine.repetition import Repetition, body_columns, body_kernel, compared_constants, shielded
+from cratepy.execution.engine.repetition import (
+    SHIELD_HEIGHT,
+    UNSHIELDED_HEIGHT_MAX,
+    Repetition,
+    added_height,
+    body_columns,
+    body_kernel,
+    compared_constants,
+    shielded,
+)
 from cratepy.functions import failing
 from cratepy.functions.cast_kernels import cast_kernel, cast_name
 from cratepy.functions.casts import convert, tried
@@ -74,6 +83,7 @@ from cratepy.model.expressions import (
     operands,
 )
 from cratepy.model.plan import StatementContext
+from cratepy.model.relations import Item
 from cratepy.model.types import (
     BIGINT,
     CONSTRUCTED_KINDS,
@@ -93,10 +103,6 @@ if TYPE_CHECKING:
 #: An argument for kernels that have none: its length is the number of rows.
 _ROW_COUNTER: Final = "random()"
 _CHAIN_MAX: Final = 16
-#: The beginnings of SQL for which the engine visits the operands several times to find a type.
-_TYPED_RECURSIVELY: Final = ("CASE", "(CASE", "coalesce(", "CAST(", "arrow_cast(")
-#: How many of these may be nested in each other before one is shielded. The engine needs 50 ms for nine levels.
-_UNSHIELDED_LEVELS_MAX: Final = 5
 #: A longer chain of AND or OR whose operands can fail is guarded by one CASE instead of by halves.
 _HALVED_CHAIN_MAX: Final = 8
 #: Rows a set-returning function in the select list may make of one row.
@@ -197,14 +203,23 @@ def render(expression: Expression, text: Text) -> str:
     """The expression as SQL of the Arrow type of its SQL type."""
     repetition = text.repetition
     copies, height_of_siblings = repetition.copies, repetition.height
-    repetition.copies, repetition.height = copies * repetition.times(expression), 0
+    repetition.copies, repetition.height = copies * repetition.times(expression), repetition.height_of(expression)
     sql = _render_node(expression, text)
-    if not isinstance(expression, Literal) and sql.startswith(_TYPED_RECURSIVELY):
-        repetition.height += 1
-        if repetition.height > _UNSHIELDED_LEVELS_MAX:
-            sql, repetition.height = shielded(sql, expression.type), 0
+    if (added := added_height(sql)) and has_columns(expression):
+        repetition.height += added
+        if repetition.height > UNSHIELDED_HEIGHT_MAX:
+            sql, repetition.height = shielded(sql, expression.type), SHIELD_HEIGHT
     repetition.copies, repetition.height = copies, max(repetition.height, height_of_siblings)
     return sql
+
+
+def render_item(item: Item, text: Text) -> str:
+    """Render an item of a select list. It is shielded if the engine would otherwise expand its column too far."""
+    text.repetition.height = 0
+    sql = render(item.expression, text)
+    if not text.repetition.define(item):
+        sql = shielded(sql, item.expression.type)
+    return f"{sql} AS c{item.id}"
 
 
 def _render_node(expression: Expression, text: Text) -> str:

@@ -26,7 +26,16 @@ import msgspec
 
 from cratepy.errors import BadRequest
 from cratepy.execution.engine.aggregation import aggregate, window
-from cratepy.execution.engine.expressions import Text, conditions_text, joined, opaque, render, set_call, sort_keys
+from cratepy.execution.engine.expressions import (
+    Text,
+    conditions_text,
+    joined,
+    opaque,
+    render,
+    render_item,
+    set_call,
+    sort_keys,
+)
 from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.trees import (
@@ -158,7 +167,7 @@ class Renderer:
         if select.items is None:
             shown = ", ".join(f"c{column.id}" for column in wanted)
         else:
-            shown = ", ".join(f"{render(item.expression, text)} AS c{item.id}" for item in select.items)
+            shown = ", ".join(render_item(item, text) for item in select.items)
         parts = [f"SELECT {shown or '1 AS none'} FROM {select.source}"]
         parts.extend(self._where(select))
         if select.order:
@@ -459,7 +468,9 @@ class Renderer:
 
     def _renamed(self, relation: Relation, columns: tuple[OutputColumn, ...], *, hides_computed: bool = False) -> str:
         source = self._side(relation, hides_computed=hides_computed)
-        pairs = zip(output_columns(relation), columns, strict=True)
+        pairs = list(zip(output_columns(relation), columns, strict=True))
+        for old, new in pairs:
+            self._text.repetition.rename(old.id, new.id)
         # The engine takes a union of branches that are sorted by one column and constant in the other for sorted by both.
         shown = ", ".join(f"{opaque(self._as_type(old, new))} AS c{new.id}" for old, new in pairs) or "1 AS none"
         return f"SELECT {shown} FROM {source}"

@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -22,7 +22,16 @@ from cratepy.functions.evaluate import OPERANDS_KEY, is_volatile, subexpressions
 from cratepy.model import compute as pc
 from cratepy.model.expressions import BOUND_OPERAND, Call, Case, Column, Expression, Literal
 from cratepy.model.plan import StatementContext
+from cratepy.model.relations import Item
 from cratepy.model.types import DataType
+
+#: The height at which an expression is shielded: above 2 nested CASEs, 5 casts or 20 calls (:func:`added_height`).
+UNSHIELDED_HEIGHT_MAX: Final = 20
+#: The height of a shield. Any CASE above it is shielded again, because the engine evaluates the conditions of a CASE
+#: to learn whether it can be NULL, for every batch, and so doubles the work of all that is in them.
+SHIELD_HEIGHT: Final = 13
+#: The height and the size of a column that the engine cannot expand.
+_PLAIN: Final = (0, 1)
 
 
 class Repetition:
@@ -30,17 +39,40 @@ class Repetition:
 
     def __init__(self) -> None:
         self.copies = 1
-        #: The most CASEs and casts that are nested in each other without a shield in what was rendered last.
+        #: The sum of :func:`added_height` along the deepest path of what was rendered last, down to a shield.
         self.height = 0
         #: By the id of an operand: the operand, which must stay alive, and how often its parent repeats it.
         self._repeated: dict[int, tuple[Expression, int]] = {}
+        #: By column id: the height and the number of nodes of what the engine may put in the column's place.
+        self._columns: dict[int, tuple[int, int]] = {}
+
+    def define(self, item: Item) -> bool:
+        """Remember the item that was just rendered. Return False if it has to be shielded.
+
+        The engine moves a filter below a projection by replacing each column with its expression, through any number of
+        projections. For a chain of ``x + x`` the filter would double at each one.
+        """
+        parts = subexpressions(item.expression)
+        sizes = [self._columns.get(part.id, _PLAIN)[1] if isinstance(part, Column) else 1 for part in parts]
+        is_small = isinstance(item.expression, Column) or sum(sizes) - len(sizes) <= limits.COPIED_NODES_MAX // 4
+        self._columns[item.id] = (self.height, sum(sizes)) if is_small else _PLAIN
+        return is_small
+
+    def rename(self, old_id: int, new_id: int) -> None:
+        """Remember that a column of a set operation stands for a column of one of its branches."""
+        old, new = self._columns.get(old_id, _PLAIN), self._columns.get(new_id, _PLAIN)
+        self._columns[new_id] = (max(old[0], new[0]), max(old[1], new[1]))
+
+    def height_of(self, expression: Expression) -> int:
+        """Return the height of what a column stands for, and 0 for any other expression."""
+        return self._columns.get(expression.id, _PLAIN)[0] if isinstance(expression, Column) else 0
 
     def allow(self, operand: Expression, times: int) -> bool:
         """Return whether the operand may stand ``times`` times in its parent's SQL, and remember it if so."""
         if times <= 1 or isinstance(operand, Column | Literal):
             return True
         copies = self.copies * times
-        nodes_max = max(limits.SMALL_OPERAND_NODES_MAX, 2 * limits.COPIED_NODES_MAX // copies)
+        nodes_max = max(limits.SMALL_OPERAND_NODES_MAX // self.copies, limits.COPIED_NODES_MAX // 2 // copies)
         if (copies > limits.RENDERED_COPIES_MAX and _has_more_nodes(operand, nodes_max)) or is_volatile(operand):
             return False
         self._repeated[id(operand)] = (operand, times)
@@ -55,14 +87,25 @@ def _has_more_nodes(operand: Expression, count: int) -> bool:
     return next(itertools.islice(subexpressions(operand), count, None), None) is not None
 
 
+def added_height(sql: str) -> int:
+    """Return what the outermost construct of the SQL adds to the cost of finding the types of those around it."""
+    if sql.startswith(("CASE", "(CASE", "coalesce(", "arrow_cast(CASE")):
+        return 8
+    if sql.startswith(("CAST(", "arrow_cast(")):
+        return 4
+    # Operators and columns count as nothing, so that no equality is hidden from a join.
+    return int(sql.endswith(")") and not sql.startswith("("))
+
+
 def shielded(sql: str, data_type: DataType) -> str:
     """Return SQL with the same value that the engine neither looks into for its type nor copies into a filter.
 
     To find the type of a CASE or a cast, and whether it can be NULL, the engine walks its operands several times, so
     the time doubles with each level of nesting. It stops at a first branch that is NULL. ``random()`` keeps that branch
-    from being simplified away, and the expression from being copied.
+    from being simplified away, and the expression from being copied. The physical plan keeps the type of a function
+    call, which is what ``greatest`` is for.
     """
-    return f"CASE WHEN random() < 0 THEN {arrow_cast('NULL', data_type)} ELSE {sql} END"
+    return f"greatest(CASE random() WHEN -1 THEN {arrow_cast('NULL', data_type)} ELSE {sql} END)"
 
 
 def compared_constants(body: Expression) -> list[Literal] | None:

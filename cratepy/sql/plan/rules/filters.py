@@ -143,7 +143,7 @@ def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Ex
     """
     used = [values[node.id] for node in nodes(predicate) if isinstance(node, Column) and node.id in values]
     computed = [value for value in used if not isinstance(value, Column | Literal)]
-    room = limits.COPIED_NODES_MAX
+    room = limits.COPIED_NODES_MAX // max(1, len(computed) // 2)
     for value in computed:
         room -= count_nodes(value, up_to=room + 2) - 1
         if room < 0:
