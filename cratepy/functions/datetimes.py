@@ -262,6 +262,17 @@ def from_local(local: int, zone: datetime.tzinfo, *, is_second: bool = False) ->
     return local - offset // datetime.timedelta(milliseconds=1)
 
 
+def offset_change_ms(name: str, timestamp: int) -> int:
+    """Return by how much the zone's offset from UTC changes within two days of the timestamp; 0 for an unknown zone."""
+    try:
+        zone = time_zone(name, "{}")
+    except SQLParseError:
+        return 0
+    moments = range(timestamp - 2 * DAY_MS, timestamp + 2 * DAY_MS + 1, DAY_MS)
+    offsets = [to_local(moment, zone) - moment for moment in moments]
+    return max(offsets) - min(offsets)
+
+
 def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str, int], int]:
     message = 'time zone "{}" not recognized'
     if arguments[1].kind == "timestamp with time zone":

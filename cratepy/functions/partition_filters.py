@@ -12,13 +12,16 @@ After CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander``.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import reduce
 from typing import Any, Final
 
 from cratepy.errors import CrateError
+from cratepy.functions.datetimes import offset_change_ms
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, has_effect, is_foldable, is_volatile, subexpressions
 from cratepy.functions.evaluate import value_of as evaluated
+from cratepy.functions.operators import array_depth
+from cratepy.functions.tables import flattened
 from cratepy.model.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, SubqueryValue
 from cratepy.model.partitions import partitions_of, value_of_text
 from cratepy.model.plan import StatementContext
@@ -98,7 +101,7 @@ def partitions_before(
             bounds[place] = bound_ms
         elif generated is not None and _is_monotone(generated):
             if {part.id for part in subexpressions(generated) if isinstance(part, Column)} == {time.oid}:
-                bounds[place] = evaluated(generated, {time.oid: bound_ms}, _NO_STATEMENT)
+                bounds[place] = _partition_bound(generated, bound_ms, is_lower=True)
     if not bounds:
         return None
     return [
@@ -156,8 +159,10 @@ class _Reader:
                 return self._among(operand, [self._value(item) for item in items]) or self._evaluated(expression)
             case Call(function="op_any_=", arguments=(operand, array)):
                 values = self._value(array)
-                elements = [[element] for element in values[0]] if values and isinstance(values[0], list) else [None]
-                return self._among(operand, elements) or self._evaluated(expression)
+                if values is None or not isinstance(values[0], list):
+                    return self._evaluated(expression)
+                elements = flattened(values[0], array_depth(array.type))
+                return self._among(operand, [[element] for element in elements]) or self._evaluated(expression)
             case _:
                 return self._evaluated(expression)
 
@@ -194,18 +199,15 @@ class _Reader:
             generated = partition.generated
             if generated is None or not self._is_made_of(generated, column):
                 continue
-            is_ordered = _is_monotone(generated)
-            if function != "op_=" and not is_ordered:
-                continue
-            image = self._image(generated, value)
-            if image is None:
-                continue
             if function == "op_=":
-                choices.append(_equal_to(place, image[0]))
-            elif image[0] is not None:
+                image = _image(generated, value)
+                choices.append(None if image is None else _equal_to(place, image[0]))
+            elif _is_monotone(generated):
                 # A bound that is not met itself may share its partition with values that are.
-                compare = operator.ge if function in ("op_>", "op_>=") else operator.le
-                choices.append(_compared_with(place, compare, image[0]))
+                is_lower = function in ("op_>", "op_>=")
+                bound = _partition_bound(generated, value, is_lower=is_lower)
+                if bound is not None:
+                    choices.append(_compared_with(place, operator.ge if is_lower else operator.le, bound))
         return _all(choices)
 
     def _among(self, operand: Expression, items: Sequence[Sequence[Any] | None]) -> Choice | None:
@@ -256,13 +258,34 @@ class _Reader:
         named = {f"c{part.id}" for part in subexpressions(generated) if isinstance(part, Column)}
         return named == {self._sources.get(column.id)} and is_foldable(generated)
 
-    @staticmethod
-    def _image(generated: Expression, value: Any) -> tuple[Any] | None:
-        row = {part.id: value for part in subexpressions(generated) if isinstance(part, Column)}
-        try:
-            return (evaluated(generated, row, _NO_STATEMENT),)
-        except CrateError:
-            return None
+
+def _image(generated: Expression, value: Any) -> tuple[Any] | None:
+    """Return the generated value for this value of its column, in a tuple; None if computing it fails."""
+    row = {part.id: value for part in subexpressions(generated) if isinstance(part, Column)}
+    try:
+        return (evaluated(generated, row, _NO_STATEMENT),)
+    except CrateError:
+        return None
+
+
+def _partition_bound(generated: Expression, value: Any, *, is_lower: bool) -> Any:
+    """Return the least partition value of the rows from ``value`` on, or the greatest of those up to it; None if unknown.
+
+    ``date_trunc`` in a time zone falls when clocks are put back over midnight or over a full hour. Near a change of the
+    zone's offset the bound therefore also covers the rows within twice that change.
+    """
+    margin_ms = 2 * max((offset_change_ms(zone, value) for zone in _zones(generated)), default=0)
+    points = [value, value - margin_ms if is_lower else value + margin_ms] if margin_ms else [value]
+    images = [image[0] if (image := _image(generated, point)) else None for point in points]
+    return None if None in images else (min if is_lower else max)(images)
+
+
+def _zones(generated: Expression) -> Iterator[str]:
+    for part in subexpressions(generated):
+        if isinstance(part, Call) and part.function == "date_trunc" and len(part.arguments) == 3:
+            zone = _image(part.arguments[1], None)
+            if zone is not None and zone[0] is not None:
+                yield zone[0]
 
 
 def _all(choices: Iterable[Choice | None]) -> Choice | None:
@@ -319,7 +342,10 @@ def _is_like(column: Column, one: Expression, other: Expression) -> bool:
 
 
 def _is_monotone(generated: Expression) -> bool:
-    """Whether the value of a column of plain kind never falls when the column's rises, and is NULL only with it."""
+    """Whether the value of a column of plain kind never falls when the column's rises, and is NULL only with it.
+
+    Changes of a time zone's offset are the exception, which :func:`_partition_bound` allows for.
+    """
     match generated:
         case Column():
             return True
