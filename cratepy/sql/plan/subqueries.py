@@ -34,6 +34,7 @@ from cratepy.model.expressions import (
     conjuncts,
 )
 from cratepy.model.relations import (
+    NEAREST,
     Aggregation,
     Apply,
     Filter,
@@ -137,12 +138,42 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
         if predicate is None or joined is None:
             base = msgspec.structs.replace(apply, left=base)
             continue
+        joined = _filter_before_nearest(joined, subqueries)
         # The rows that are left all have this value; most likely nobody reads it.
         value = Item(apply.id, apply.name, TRUE if wants_true is not None else FALSE)
         base = Project(joined, (*(passed_on(c) for c in output_columns(base)), value))
         answered.append(predicate)
     predicate = conjunction([p for p in asked if p not in answered])
     return base if predicate is None else Filter(base, predicate)
+
+
+def _filter_before_nearest(joined: Relation, subqueries: Subqueries) -> Relation:
+    """Turn a semi or anti join above a ``knn_match`` into a filter, which the scan applies before it picks k rows.
+
+    As a join it would drop some of the k rows afterwards. This needs a single equality with a subquery that can run first.
+    """
+    match joined:
+        case Filter(child=Join() as join):
+            return with_children(joined, [_filter_before_nearest(join, subqueries)])
+        case Join(condition=Call("op_=", (one, other))) if _has_nearest(joined.left):
+            operand, value = (one, other) if columns_of(one) <= output_ids(joined.left) else (other, one)
+            values = Project(joined.right, (Item(subqueries.new_id(), "value", value),))
+            is_separable = columns_of(operand) <= output_ids(joined.left) and columns_of(value) <= output_ids(
+                joined.right
+            )
+            if not is_separable or value.type.kind == "array" or not is_self_contained(values):
+                return joined
+            listed = SubqueryValue(subqueries.add("array", values), array_of(value.type))
+            is_found = Call("op_any_=", (operand, listed), BOOLEAN)
+            is_missing = Call("op_not", (Call("coalesce", (is_found, FALSE), BOOLEAN),), BOOLEAN)
+            return Filter(joined.left, is_found if joined.kind == "semi" else is_missing)
+        case _:
+            return joined
+
+
+def _has_nearest(relation: Relation) -> bool:
+    scans = (node for node in operators(relation) if isinstance(node, Scan))
+    return any(match.kind == NEAREST for scan in scans for match in scan.matches)
 
 
 def _as_join(apply: Apply, left: Relation, *, is_wanted: bool, subqueries: Subqueries) -> Relation | None:
