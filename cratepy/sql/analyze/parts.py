@@ -35,20 +35,49 @@ if TYPE_CHECKING:
 
 
 def subscript_node(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression:
+    """Analyze ``base[index]``. As in CrateDB, ``o[1]['tags']`` on an object means ``o['tags'][1]``."""
+    value, deferred = _subscript(a, node, is_before_key=False)
+    for index in deferred:
+        value = _part_of(a, value, index, node)
+    return value
+
+
+def _subscript(
+    a: ExpressionAnalyzer, node: tree.Subscript, *, is_before_key: bool
+) -> tuple[Expression, list[Expression]]:
+    """Return the value, and the array indexes that were applied to an object and wait for a key that gives an array."""
     column = _column_of_document(a, node)
     if column is not None:
-        return column
+        return column, []
+    deferred: list[Expression] = []
     try:
-        base = a.analyze(node.base)
+        if isinstance(node.base, tree.Subscript):
+            has_key = is_before_key or isinstance(node.index, tree.StringWord)
+            base, deferred = _subscript(a, node.base, is_before_key=has_key)
+        else:
+            base = a.analyze(node.base)
     except ColumnUnknown:
         column = _column_of_that_name(a, node)
         if column is None:
             raise
-        return column
+        return column, []
     if isinstance(node.base, tree.StringWord | tree.NumberWord | tree.BooleanWord | tree.NullWord):
         kind = type(node.base).__name__.replace("Word", "Literal").replace("Number", "Integer")
         raise UnsupportedFeature(f"An expression of type {kind} cannot have an index accessor ([])")
-    return _part_of(a, base, a.analyze(node.index), node)
+    index = a.analyze(node.index)
+    is_position = index.type.kind in ("byte", "smallint", "integer", "bigint")
+    if is_position and (deferred or (is_before_key and _is_object_without(base.type, index))):
+        return base, [*deferred, index]
+    value = _part_of(a, base, index, node)
+    while deferred and value.type.kind == "array":
+        value = _part_of(a, value, deferred.pop(0), node)
+    return value, deferred
+
+
+def _is_object_without(data_type: DataType, index: Expression) -> bool:
+    """Return True for an object type that has no key which is spelled like the index."""
+    is_key = isinstance(index, Literal) and data_type.field(str(index.value)) is not None
+    return data_type.kind == "object" and data_type != ANY_JSON and not is_key
 
 
 def _column_of_that_name(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
