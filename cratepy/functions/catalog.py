@@ -172,11 +172,16 @@ def schema_named(context: StatementContext, schema: str | int) -> str | None:
     return next((name for name in _schemas(context) if schema_oid(name) == schema), None)
 
 
+def _oid_of_number(text: str) -> int | None:
+    """Return the oid that the text gives as a number, or None if it is not a 32-bit integer."""
+    is_number = text.isascii() and text.removeprefix("-").isdigit() and len(text) <= len(str(-(2**31)))
+    return int(text) if is_number and -(2**31) <= int(text) < 2**31 else None
+
+
 def _regclass(context: StatementContext, text: str) -> int:
     """``text::regclass``: a number is taken as it is."""
-    if text.isdigit():
-        return int(text)
-    oid = _to_regclass(context, text)
+    number = _oid_of_number(text)
+    oid = _to_regclass(context, text) if number is None else number
     if oid is None:
         raise RelationUnknown(f"Relation '{text}' unknown")
     return oid
@@ -202,7 +207,7 @@ def _view(context: StatementContext, oid: int, _pretty: object = None) -> str | 
 
 
 def _view_by_name(context: StatementContext, name: str, _pretty: object = None) -> str | None:
-    oid = int(name) if name.isdigit() else _to_regclass(context, name)
+    oid = _oid_of_number(name) or _to_regclass(context, name)
     return None if oid is None else _view(context, oid)
 
 
@@ -257,8 +262,9 @@ def _to_regtype(context: StatementContext, text: str) -> int | None:
 
 
 def _regtype(context: StatementContext, text: str) -> int:
-    oid = int(text) if text.isdecimal() else _to_regtype(context, text)
-    if oid is None or oid >= 2**31:
+    number = _oid_of_number(text)
+    oid = _to_regtype(context, text) if number is None else number
+    if oid is None:
         raise ConversionError(f"Cannot cast `'{text}'` of type `text` to type `regtype`")
     return oid
 

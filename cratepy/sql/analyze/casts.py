@@ -65,7 +65,8 @@ def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
         return _regclass(a, operand.value)
     if not node.is_try and (operand.type.kind, target.kind) in _BY_CATALOG:
         function = _BY_CATALOG[operand.type.kind, target.kind]
-        return a.call(function, [operand], node)
+        value = a.call(function, [operand], node)
+        return value if target.length is None else Cast(value, target)
     if not registry.can_cast(operand.type, target, explicit=True):
         if node.is_try:
             return Literal(None, target)
@@ -110,8 +111,8 @@ def _merged_target(source: DataType, target: DataType) -> DataType:
 
 def _regclass(a: ExpressionAnalyzer, text: str) -> Expression:
     """``'schema.table'::regclass``: the oid of the relation. Raises RelationUnknown."""
-    if text.isdigit():
-        return Literal(int(text), REGCLASS)
+    if text.isascii() and text.removeprefix("-").isdigit():
+        return cast_to(a.context, Literal(text, TEXT), REGCLASS)
     found = a.context.catalog.find(name_parts(text))
     oid = relation_oid(a.context.catalog.state, found.name) if found is not None else None
     if oid is None and (sequence := a.context.catalog.sequence(name_parts(text))) is not None:

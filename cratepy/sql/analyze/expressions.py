@@ -75,7 +75,7 @@ from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
 
 #: Functions for which the blanks that fill up a ``character(n)`` are part of its text.
-_SEES_BLANKS: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "char_length", "octet_length", "bit_length"})
+_SEES_BLANKS: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "octet_length"})
 
 
 @dataclass(frozen=True, slots=True)
