@@ -14,7 +14,7 @@ import dataclasses
 import itertools
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -24,6 +24,9 @@ from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, T
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
 from cratepy.execution.tally import Durations, Ended
 from cratepy.model.plan import StatementContext
+
+if TYPE_CHECKING:
+    from cratepy.execution.access.materialized_rows import MaterializedRows
 
 SUPERUSER = "crate"
 _NEVER: Final = float("inf")
@@ -52,6 +55,7 @@ class Job:
         "has_read",
         "is_finished",
         "is_stopped",
+        "materialized",
         "started",
         "started_ms",
     )
@@ -74,6 +78,8 @@ class Job:
         self.is_finished = False
         #: A query of this statement has given rows: it cannot be repeated as a whole any more.
         self.has_read = False
+        #: The rows of WITH queries that several steps of the statement read, by their numbers.
+        self.materialized: dict[int, MaterializedRows] = {}
         self._timeout_s = timeout_s
         self._deadline = _NEVER if timeout_s is None else trio.current_time() + timeout_s
         self._scopes: list[Cancellable] = []

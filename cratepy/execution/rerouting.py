@@ -45,6 +45,7 @@ class Rerouting:
             try:
                 return await attempt(compiled)
             except StaleRouting as stale:
+                job.materialized.clear()  # The next plan may give other columns.
                 with job.scope():
                     compiled = await self._compiled_again(compiled, context, stale)
         raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")

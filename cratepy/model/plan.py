@@ -17,7 +17,7 @@ The last phase runs on the handler, the node the client talks to.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -84,12 +84,22 @@ class Phase(msgspec.Struct, frozen=True, kw_only=True):
     shards: tuple[ShardSource, ...] = ()
 
 
+#: The kind of a subplan that evaluates a materialized WITH query; its ``slot`` is that query's number.
+MATERIALIZED: Final = "materialized"
+#: The same in a step of a ChainPlan: the first step that has the subplan runs it, and later steps reuse its rows.
+MATERIALIZED_FOR_STEPS: Final = "materialized for all steps"
+
+
 class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """An uncorrelated subquery to run first; its value fills ``slot``. ``kind`` as in Apply."""
+    """An uncorrelated subquery to run first; its value fills ``slot``. ``kind`` as in Apply, or MATERIALIZED."""
 
     slot: int
     kind: str
     plan: QueryPlan
+
+    @property
+    def is_materialized(self) -> bool:
+        return self.kind in (MATERIALIZED, MATERIALIZED_FOR_STEPS)
 
 
 class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True):

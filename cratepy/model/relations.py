@@ -160,6 +160,19 @@ class ExternalScan(SystemScan, frozen=True, tag="ext", kw_only=True):
     limit: int | None = None
 
 
+#: The source of the column that numbers the rows of a materialized WITH query in the order it gave them.
+ROW_POSITION: Final = "position"
+
+
+class MaterializedScan(SystemScan, frozen=True, tag="mat", kw_only=True):
+    """Reads the rows of a WITH query that has been evaluated before and is kept on the handler node.
+
+    ``number`` identifies the WITH query in its statement. A column's ``source`` is its index there, or ``ROW_POSITION``.
+    """
+
+    number: int
+
+
 class TableFunction(msgspec.Struct, frozen=True, tag_field="$", tag="tfn", kw_only=True):
     """A function in FROM: unnest, generate_series, …; arguments name no columns except OuterColumns."""
 
@@ -323,6 +336,7 @@ Relation = (
     | RowCount
     | SystemScan
     | ExternalScan
+    | MaterializedScan
     | TableFunction
     | Values
     | Filter

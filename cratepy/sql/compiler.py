@@ -78,7 +78,7 @@ def compile_text(
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
         if state.defined(ForeignTable) and not isinstance(analysis.statement, AnalyzedDirect):
             leave_event_loop()  # The first query beside a foreign table loads sqlglot.
-        planned = plan_statement(analysis.statement, around)
+        planned = plan_statement(analysis.statement, around.with_materialized(analysis.materialized))
         authorize_plan(planned.plan, state, catalog.access)
         compiled.append(
             CompiledStatement(

@@ -8,7 +8,7 @@ scans. Columns are named ``c<id>``; a column that a shard does not have is NULL.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import field, replace
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -25,6 +25,7 @@ from cratepy.execution.access.block_rows import (
     unsearched_rows,
 )
 from cratepy.execution.access.index_scans import ScanReader, scan_reader
+from cratepy.execution.access.materialized_rows import MaterializedRows
 from cratepy.execution.access.nearest import nearest_reader
 from cratepy.execution.access.pruning import column_ranges
 from cratepy.execution.batches import batch_of
@@ -37,6 +38,7 @@ from cratepy.model.plan import Phase, StatementContext
 from cratepy.model.relations import (
     NEAREST,
     ExchangeInput,
+    MaterializedScan,
     OutputColumn,
     Relation,
     Scan,
@@ -68,6 +70,7 @@ class LocalSources:
     engine: Engine
     system_tables: SystemTables
     view: Callable[[], LocalView]
+    materialized: Mapping[int, MaterializedRows] = field(default_factory=dict)
 
 
 def leaves(relation: Relation) -> list[Leaf]:
@@ -121,6 +124,8 @@ def needed_phases(phases: Sequence[Phase], state: ClusterState, context: Stateme
 def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
     """The rows of a local leaf. Raises ShardFailed, and whatever a system table fails with."""
     columns = output_columns(leaf)
+    if isinstance(leaf, MaterializedScan):
+        return sources.materialized[leaf.number].read(leaf)
     if isinstance(leaf, SystemScan):
         view = replace(sources.view(), speaks_for_all=len(phase.nodes) == 1)
         batch = sources.system_tables.batch(leaf.table, leaf.columns, context, view)

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+import msgspec
 import trio
 
 from cratepy import limits
@@ -18,9 +19,10 @@ from cratepy.errors import (
     error_from_wire,
 )
 from cratepy.execution.distributed import messages
-from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunFate, RunStatus, Started, StartRun
+from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunFate, RunPlan, RunStatus, Started, StartRun
 from cratepy.execution.distributed.runs import Run, RunTable
 from cratepy.execution.distributed.unroutable import Unroutable, node_stops, shards_missing
+from cratepy.model.relations import Values
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -46,7 +48,7 @@ class OtherNodes:
         """Give every other node its phases. Raises StaleRouting; another failure is the run's."""
         if not others:
             return
-        request = StartRun(run_id=run.id, plan=messages.encode_plan(run.plan), state_version=state_version)
+        request = StartRun(run_id=run.id, plan=messages.encode_plan(_for_others(run)), state_version=state_version)
         stale: dict[str, StaleRouting] = {}
 
         async def ask(node_id: str) -> None:
@@ -104,3 +106,17 @@ class OtherNodes:
         run = self._runs.get(request.run_id)
         if run is not None:
             run.fail(error_from_wire(request.name, request.message))
+
+
+def _for_others(run: Run) -> RunPlan:
+    """Return the plan without the operators that only the handler node runs.
+
+    Other nodes have no use for them, and a node of an earlier version could not decode all of them.
+    """
+    phases = tuple(
+        msgspec.structs.replace(phase, relation=Values(rows=(), columns=()))
+        if phase.nodes == (run.handler_id,)
+        else phase
+        for phase in run.plan.phases
+    )
+    return msgspec.structs.replace(run.plan, phases=phases)

@@ -105,6 +105,7 @@ class NodeParts:
             engine=self.engine,
             system_tables=self.system_tables,
             view=self.view,
+            materialized=run.materialized,
         )
 
 

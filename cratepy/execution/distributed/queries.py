@@ -10,6 +10,7 @@ batches themselves.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -23,6 +24,7 @@ from cratepy.errors import (
     StaleRouting,
 )
 from cratepy.execution.access.key_reads import KeyReads
+from cratepy.execution.access.materialized_rows import MaterializedRows
 from cratepy.execution.access.searchable_copies import SearchableCopies
 from cratepy.execution.access.sources import leaves, needed_phases, read_leaf, resolve_shards
 from cratepy.execution.access.table_counts import TableCounts
@@ -35,7 +37,8 @@ from cratepy.execution.distributed.pg_sleep import Sleeps
 from cratepy.execution.distributed.phases import NodeParts, client_error, run_phases
 from cratepy.execution.distributed.query_stream import OnEnd, QueryStream
 from cratepy.execution.distributed.runs import Run, RunTable
-from cratepy.execution.distributed.subqueries import with_subqueries
+from cratepy.execution.distributed.spill import BatchBuffer
+from cratepy.execution.distributed.subqueries import materialize, with_subqueries
 from cratepy.execution.distributed.unroutable import Unroutable, failed_or_elsewhere, shards_missing
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
@@ -43,7 +46,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.constant_rows import constant_row
 from cratepy.execution.running import Ran
 from cratepy.execution.running import run as run_operators
-from cratepy.model.plan import QueryPlan, StatementContext, direct_leaf
+from cratepy.model.plan import MATERIALIZED_FOR_STEPS, QueryPlan, StatementContext, direct_leaf
 from cratepy.model.relations import ExchangeInput, ExternalScan, KeyRead, RowCount
 
 if TYPE_CHECKING:
@@ -90,29 +93,27 @@ class QueryRunner:
         state_version: int,
         on_end: OnEnd,
         may_give_rows: bool = False,
+        materialized: dict[int, MaterializedRows] | None = None,
     ) -> Result:
         """Run the query as part of the job; returns when the first rows are there or it is known that there are none.
 
-        With ``may_give_rows`` a short answer may come as ``rows``.
+        With ``may_give_rows`` a short answer may come as ``rows``. A subplan gets the rows of the WITH queries that
+        have been ``materialized`` before it.
 
         ``on_end`` is called exactly once, also if this raises. Raises StaleRouting if it could not be started for that
         reason, and the CrateError of whatever failed before the first row.
         """
         try:
             with job.scope():
-                context = await with_subqueries(
-                    plan,
-                    context,
-                    lambda inner, known: self.query(
-                        job, inner, known, state_version=state_version, on_end=lambda _error, _rows: None
-                    ),
-                )
+                materialized = {} if materialized is None else materialized
+                if plan.subplans:
+                    context = await self._run_subplans(job, plan, context, state_version, materialized)
                 sleep_s = self._sleeps.seconds(plan, context)
                 if sleep_s > 0:
                     await trio.sleep(sleep_s)
                 ran = Ran(rows=await self._read_directly(plan, context))
                 if ran.rows is None:
-                    run = self._new_run(job, plan, context)
+                    run = self._new_run(job, plan, context, materialized)
                     try:
                         await self._copies.settle(run.shards.values())
                         ran = await self._run_short(run)
@@ -146,6 +147,31 @@ class QueryRunner:
             return Result(columns=plan.columns)
         return Result(columns=plan.columns, batches=[first], source=stream)
 
+    async def _run_subplans(
+        self,
+        job: Job,
+        plan: QueryPlan,
+        context: StatementContext,
+        state_version: int,
+        materialized: dict[int, MaterializedRows],
+    ) -> StatementContext:
+        """Add the rows of the plan's WITH queries to ``materialized``, and return a context with its subqueries' values."""
+        run = partial(
+            self.query, job, state_version=state_version, on_end=lambda _error, _rows: None, materialized=materialized
+        )
+        parts = self._parts
+        for subplan in plan.subplans:
+            if not subplan.is_materialized:
+                continue
+            kept = job.materialized if subplan.kind == MATERIALIZED_FOR_STEPS else materialized
+            if subplan.slot not in kept:
+                # All WITH queries of a statement share one bound, however many there are.
+                memory_bytes = parts.exchange_memory_bytes // len(plan.subplans)
+                buffer = BatchBuffer(workers=parts.workers, spill_path=parts.spill_path, memory_bytes_max=memory_bytes)
+                kept[subplan.slot] = await materialize(await run(subplan.plan, context), buffer)
+            materialized[subplan.slot] = kept[subplan.slot]
+        return await with_subqueries(plan, context, run)
+
     async def _read_directly(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
         """The rows of a plan whose leaf needs no phases; None for any other."""
         leaf = direct_leaf(plan)
@@ -167,7 +193,9 @@ class QueryRunner:
             return raised
         return client_error(raised, job_id=job.context.job_id, name_of=self._parts.name_of)
 
-    def _new_run(self, job: Job, plan: QueryPlan, context: StatementContext) -> Run:
+    def _new_run(
+        self, job: Job, plan: QueryPlan, context: StatementContext, materialized: dict[int, MaterializedRows]
+    ) -> Run:
         phases = needed_phases(plan.phases, self._cluster.state, context)
         shards, missing = resolve_shards(self._copies, phases, self._parts.node_id)
         if missing:
@@ -178,6 +206,7 @@ class QueryRunner:
             handler_id=self._parts.node_id,
             plan=RunPlan(phases=phases, context=context, has_current_nodes=are_current),
             shards=shards,
+            materialized=materialized,
         )
 
     async def _run_short(self, run: Run) -> Ran:

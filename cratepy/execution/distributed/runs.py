@@ -7,7 +7,7 @@ that a start that arrives after its cancellation does nothing (``limits.JOB_TOMB
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
@@ -15,6 +15,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.access.materialized_rows import MaterializedRows
 from cratepy.execution.access.sources import Shards
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.unroutable import node_lost
@@ -34,6 +35,8 @@ class Run:
     handler_id: str
     plan: RunPlan
     shards: Shards
+    #: The rows of the statement's materialized WITH queries; only the handler node has them.
+    materialized: Mapping[int, MaterializedRows] = field(default_factory=dict)
     #: Inputs of the only phase, if they have been read already.
     ready_inputs: list[FragmentInput] | None = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)

@@ -1,4 +1,4 @@
-"""Subqueries that do not depend on the rows around them: run before their query, which gets their values."""
+"""Runs the subplans of a query before it: materialized WITH queries, and subqueries that are not correlated."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Any
 import msgspec
 
 from cratepy.errors import CardinalityViolation
+from cratepy.execution.access.materialized_rows import MaterializedRows
+from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.results import Result
 from cratepy.model.arrow import from_arrow
 from cratepy.model.plan import QueryPlan, StatementContext, SubPlan
@@ -15,13 +17,26 @@ from cratepy.model.plan import QueryPlan, StatementContext, SubPlan
 RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]
 
 
+async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:
+    """Read a result to its end and keep its rows, in a file if they do not fit in memory. Closes both arguments."""
+    assert result.columns is not None
+    try:
+        while (batch := await result.receive()) is not None:
+            await buffer.add(batch)
+        return MaterializedRows(await buffer.as_input(result.columns))
+    finally:
+        buffer.close()
+        await result.aclose()
+
+
 async def with_subqueries(plan: QueryPlan, context: StatementContext, run_query: RunQuery) -> StatementContext:
     """The context with the values of the plan's uncorrelated subqueries, run one after the other. Raises CardinalityViolation."""
-    if not plan.subplans:
+    subplans = [subplan for subplan in plan.subplans if not subplan.is_materialized]
+    if not subplans:
         return context
-    slots = 1 + max(max(subplan.slot for subplan in plan.subplans), len(context.subquery_values) - 1)
+    slots = 1 + max(max(subplan.slot for subplan in subplans), len(context.subquery_values) - 1)
     values: list[Any] = list(context.subquery_values) + [None] * (slots - len(context.subquery_values))
-    for subplan in plan.subplans:
+    for subplan in subplans:
         # A later subquery may use the value of an earlier one.
         known = msgspec.structs.replace(context, subquery_values=tuple(values))
         result = await run_query(subplan.plan, known)

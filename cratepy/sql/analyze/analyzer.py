@@ -80,6 +80,7 @@ def analyze(
         reads_catalog=context.reads_catalog,
         calls_user_functions=context.calls_user_functions,
         notices=tuple(dict.fromkeys(context.notices)),
+        materialized=tuple(context.materialized),
     )
 
 

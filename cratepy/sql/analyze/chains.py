@@ -9,6 +9,7 @@ from cratepy.model.expressions import Parameter
 from cratepy.model.types import DataType, Field, array_of
 from cratepy.sql.analyze import changes, inserts
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.materialization import WithReaders
 from cratepy.sql.analyze.naming import output_name
 from cratepy.sql.analyze.queries import analyze_query, bind_with
 from cratepy.sql.analyze.scope import WithBinding
@@ -28,11 +29,14 @@ def chain(context: Context, node: WithNode | MergeNode, parameters: int) -> tupl
     """The statement and its command tag. ``parameters``: how many its text has."""
     node = node if isinstance(node, WithNode) else WithNode((), False, node)
     built = _Chain(context, parameters)
+    has_changing_item = not all(isinstance(item, tree.WithItem) for item in node.items)
+    readers = WithReaders(node, has_several_steps=has_changing_item or isinstance(node.statement, MergeNode))
     for item in node.items:
         if item.name in context.with_names:
             raise SQLParseError(f"WITH query name '{item.name}' specified more than once")
         if isinstance(item, tree.WithItem):
-            context.with_names = bind_with(tree.Query(_NO_QUERY, (item,), node.is_recursive), context.with_names, None)
+            clause = tree.Query(_NO_QUERY, (item,), node.is_recursive)
+            context.with_names = bind_with(clause, context.with_names, None, readers)
         else:
             built.add(item.change)
             built.name_rows(item.name, item.columns)

@@ -9,6 +9,7 @@ from cratepy import limits
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.expressions import Expression, Parameter
 from cratepy.model.names import RelationName
+from cratepy.model.relations import Relation
 from cratepy.model.session_settings import UNENFORCED
 from cratepy.model.types import UNDEFINED, DataType
 from cratepy.sql.analyze.catalog import CatalogView
@@ -54,6 +55,10 @@ class Context:
         self.notices: list[str] = []
         #: The names of a WITH that stands before an INSERT, UPDATE or DELETE.
         self.with_names: dict[str, WithBinding] = {}
+        #: The WITH queries that are evaluated once for all of their readers; a query's number is its index.
+        self.materialized: list[Relation] = []
+        #: How often a WITH query that is declared MATERIALIZED was inlined, because it has a single reader.
+        self.inlined_materialized = 0
         self._expansions = 0
         self._ids = 0
         self._untyped = 0

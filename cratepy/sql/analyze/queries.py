@@ -27,6 +27,7 @@ from cratepy.model.types import BIGINT, DataType, unbounded
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.materialization import WithReaders
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.scope import Scope, WithBinding
 from cratepy.sql.analyze.tables import empty_row, with_applies
@@ -49,7 +50,7 @@ def analyze_query(
     context: Context, query: tree.Query, *, parent: Scope | None, with_names: dict[str, WithBinding]
 ) -> Result:
     """The query in the scope around it."""
-    names = bind_with(query, with_names, parent)
+    names = bind_with(query, with_names, parent, WithReaders(query)) if query.with_items else with_names
     body = query.body
     if isinstance(body, tree.Select):
         from cratepy.sql.analyze.selects import analyze_select  # each holds the other
@@ -62,9 +63,10 @@ def analyze_query(
     return _limited(context, result, query)
 
 
-def bind_with(query: tree.Query, around: dict[str, WithBinding], parent: Scope | None) -> dict[str, WithBinding]:
-    if not query.with_items:
-        return around
+def bind_with(
+    query: tree.Query, around: dict[str, WithBinding], parent: Scope | None, readers: WithReaders
+) -> dict[str, WithBinding]:
+    """Return the names that are visible around the query, together with those of its own WITH clause."""
     names = dict(around)
     seen: set[str] = set()
     for item in query.with_items:
@@ -72,7 +74,7 @@ def bind_with(query: tree.Query, around: dict[str, WithBinding], parent: Scope |
             raise SQLParseError(f"WITH query name '{item.name}' specified more than once")
         seen.add(item.name)
         is_recursive = query.is_recursive and isinstance(item.query.body, tree.SetNode)
-        names[item.name] = WithBinding(item, dict(names), parent, is_recursive=is_recursive)
+        names[item.name] = WithBinding(item, dict(names), parent, is_recursive=is_recursive, readers=readers)
     return names
 
 

@@ -18,6 +18,7 @@ from cratepy.model.names import DEFAULT_SCHEMA
 from cratepy.model.oids import system_relation_oids
 from cratepy.model.relations import (
     MATCH_SOURCE_PREFIX,
+    OutputColumn,
     PartitionColumn,
     Relation,
     Scan,
@@ -30,6 +31,7 @@ from cratepy.model.types import BOOLEAN, INTEGER, DataType, Field, object_of
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.materialization import WithReaders
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.walk import map_parts
 
@@ -180,6 +182,9 @@ class WithBinding:
     reference: tuple[tuple[str, DataType], ...] | None = None
     #: The rows that an earlier step of the statement has given: an array of records.
     rows: Parameter | None = None
+    readers: WithReaders | None = None
+    #: The number and the columns of the query, once its first reader has decided to materialize it.
+    materialized: tuple[int, tuple[OutputColumn, ...]] | None = None
 
 
 @dataclass(slots=True)

@@ -170,3 +170,5 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     reads_catalog: bool = False
     calls_user_functions: bool = False
     notices: tuple[str, ...] = ()
+    #: The queries that the statement's MaterializedScans read, by their numbers.
+    materialized: tuple[Relation, ...] = ()

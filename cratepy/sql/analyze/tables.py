@@ -40,6 +40,7 @@ from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, co
 from cratepy.sql.analyze.files import FILE_FUNCTIONS, file_scan
 from cratepy.sql.analyze.foreign import foreign_scan
 from cratepy.sql.analyze.lateral import column_names, lateral_function
+from cratepy.sql.analyze.materialization import needs_materializing, read_materialized
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.scope import DerivedSource, Scope, Source, TableSource, WithBinding
 from cratepy.sql.analyze.table_sizes import SIZES, built_in_views
@@ -187,7 +188,6 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
 
 
 def _with_name(context: Context, table: tree.TableName, binding: WithBinding) -> Source:
-    from cratepy.sql.analyze.queries import analyze_query, recursive_query  # as above
 
     alias = table.alias if table.alias is not None else table.parts[0]
     item = binding.item
@@ -201,13 +201,31 @@ def _with_name(context: Context, table: tree.TableName, binding: WithBinding) ->
     if binding.reference is not None:
         columns = tuple(OutputColumn(context.next_id(), name, kind) for name, kind in binding.reference)
         return _from_columns(RecursiveReference(item.name, columns), columns, alias, None, table.columns)
+    if binding.materialized is None:
+        requests_before = context.inlined_materialized
+        relation, columns = _expand_with_query(context, binding)
+        # Inlining a query twice would also repeat the MATERIALIZED queries that were inlined into it.
+        is_requested = item.is_materialized or context.inlined_materialized > requests_before
+        assert binding.readers is not None
+        if not needs_materializing(item.name, relation, binding.readers, is_requested=is_requested):
+            context.inlined_materialized += item.is_materialized
+            return _from_columns(relation, columns, alias, None, table.columns)
+        binding.materialized = len(context.materialized), columns
+        context.materialized.append(relation)
+    number, columns = binding.materialized
+    relation = read_materialized(context, number, item.name, columns)
+    return _from_columns(relation, output_columns(relation), alias, None, table.columns)
+
+
+def _expand_with_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
+    from cratepy.sql.analyze.queries import analyze_query, recursive_query  # as above
+
     context.count_expansion()
     if binding.is_recursive:
-        relation, columns = recursive_query(context, binding)
-        return _from_columns(relation, columns, alias, None, table.columns)
+        return recursive_query(context, binding)
+    item = binding.item
     result = analyze_query(context, item.query, parent=binding.parent, with_names=binding.names)
-    names = _renamed(result.columns, item.columns, item.name)
-    return _from_columns(result.relation, names, alias, None, table.columns)
+    return result.relation, _renamed(result.columns, item.columns, item.name)
 
 
 def _renamed(columns: tuple[OutputColumn, ...], names: tuple[str, ...], of: str | None) -> tuple[OutputColumn, ...]:

@@ -207,11 +207,11 @@ def parse_with(cursor: Cursor) -> Statement:
     is_recursive = cursor.take("recursive")
     items: list[tree.WithItem | statement_tree.ChangingItem] = []
     while not items or cursor.take(","):
-        name, columns = parse_with_head(cursor)
+        name, columns, is_materialized = parse_with_head(cursor)
         if cursor.key in _CHANGES:
             items.append(statement_tree.ChangingItem(name, columns, _CHANGES[cursor.key](cursor)))
         else:
-            items.append(tree.WithItem(name, columns, parse_query(cursor)))
+            items.append(tree.WithItem(name, columns, parse_query(cursor), is_materialized))
         cursor.expect(")")
     if cursor.key == "with":
         raise cursor.error()

@@ -45,22 +45,21 @@ def parse_query(cursor: Cursor) -> Query:
     return Query(body, tuple(with_items), is_recursive, order_by, limit, offset)
 
 
-def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...]]:
-    """``name (columns) AS (``."""
+def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...], bool]:
+    """Parse ``name (columns) AS [[NOT] MATERIALIZED] (``. The last result says whether it is MATERIALIZED."""
     name = cursor.name()
     columns = _names(cursor) if cursor.key == "(" else ()
     cursor.expect("as")
-    if not cursor.take_words("not", "materialized"):
-        cursor.take("materialized")
+    is_materialized = not cursor.take_words("not", "materialized") and cursor.take("materialized")
     cursor.expect("(")
-    return name, columns
+    return name, columns, is_materialized
 
 
 def _with_item(cursor: Cursor) -> tree.WithItem:
-    name, columns = parse_with_head(cursor)
+    name, columns, is_materialized = parse_with_head(cursor)
     query = parse_query(cursor)
     cursor.expect(")")
-    return tree.WithItem(name, columns, query)
+    return tree.WithItem(name, columns, query, is_materialized)
 
 
 def _names(cursor: Cursor) -> tuple[str, ...]:

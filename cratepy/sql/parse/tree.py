@@ -368,6 +368,7 @@ class WithItem(msgspec.Struct, frozen=True):
     name: str
     columns: tuple[str, ...]
     query: Query
+    is_materialized: bool = False
 
 
 class Query(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ Filters do not lower the estimate: it is the broadcast's safety that counts.
 from __future__ import annotations
 
 from collections.abc import Mapping, Set
-from dataclasses import field
+from dataclasses import field, replace
 from typing import Final
 
 from cratepy import limits
@@ -22,6 +22,7 @@ from cratepy.model.relations import (
     ExternalScan,
     Join,
     Limit,
+    MaterializedScan,
     RecursiveQuery,
     Relation,
     Scan,
@@ -49,6 +50,16 @@ class Estimates:
     #: Nodes that are much busier than the others.
     busy_nodes: Set[str] = frozenset()
     statistics: Statistics = no_statistics
+    #: The most rows that each materialized WITH query gives, by its number.
+    materialized_rows: Mapping[int, int | None] = field(default_factory=dict)
+
+    def with_materialized(self, queries: tuple[Relation, ...]) -> Estimates:
+        """Return estimates that also cover the scans of these WITH queries, each of which may read those before it."""
+        rows: dict[int, int | None] = {}
+        estimates = replace(self, materialized_rows=rows)
+        for number, query in enumerate(queries):
+            rows[number] = estimates.rows(query)
+        return estimates
 
     def rows(self, relation: Relation) -> int | None:
         """Rows the relation gives at most, or None."""
@@ -58,6 +69,8 @@ class Estimates:
                 return relation.limit if known is None else known
             case ExternalScan(origin=origin):
                 return origin.rows if isinstance(origin, FileTable) else None
+            case MaterializedScan():
+                return self.materialized_rows.get(relation.number)
             case SystemScan():
                 return SYSTEM_TABLE_ROWS
             case Values():

@@ -37,6 +37,7 @@ from cratepy.model.relations import (
     Join,
     KeyRead,
     Limit,
+    MaterializedScan,
     OutputColumn,
     Project,
     ProjectSet,
@@ -149,6 +150,8 @@ def _scan_text(scan: Scan | SystemScan) -> str:
     if isinstance(scan, Scan) and scan.best is not None:
         ties = " with ties" if scan.best.with_ties else ""
         limit = f" | best {expression_text(scan.best.count)}{ties} by _score"
+    if isinstance(scan, MaterializedScan):
+        return f"MaterializedCollect[#{scan.number} {scan.table.name} | [{_names(scan.columns)}] | {condition}]"
     if isinstance(scan, ExternalScan):
         if isinstance(scan.origin, ForeignQuery):
             return f"ForeignCollect[{scan.table} | [{_names(scan.columns)}] | {condition} | {scan.origin.sql}]"

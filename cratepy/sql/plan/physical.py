@@ -35,6 +35,7 @@ from cratepy.model.relations import (
     Join,
     KeyRead,
     Limit,
+    MaterializedScan,
     OutputColumn,
     Project,
     ProjectSet,
@@ -117,7 +118,7 @@ def distribute(relation: Relation, shop: Workshop) -> Fragment:
             # Without partitions to read there are no rows, wherever they are looked for.
             nodes = tuple(dict.fromkeys(source.node_id for source in sources)) or (shop.handler_id,)
             return Fragment(relation=relation, nodes=nodes, shards=sources, is_row_local=True)
-        case KeyRead() | RowCount() | ExternalScan():
+        case KeyRead() | RowCount() | ExternalScan() | MaterializedScan():
             return Fragment(relation=relation, nodes=(shop.handler_id,))
         case SystemScan():
             nodes = system_nodes(shop.state, relation.table, shop.handler_id)

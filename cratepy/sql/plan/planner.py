@@ -59,6 +59,7 @@ from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.explain import Note, logical_text, no_note, phases_text, row_by_row_text, tree_text
 from cratepy.sql.plan.likely_rows import likely_rows
+from cratepy.sql.plan.materialized import plan_materialized
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
 from cratepy.sql.plan.physical import plan_query
 from cratepy.sql.plan.rules.constants import Fold
@@ -76,6 +77,16 @@ class Surroundings:
     estimates: Estimates
     #: Those of the session that differ from their defaults.
     settings: Mapping[str, SettingValue] = field(default_factory=dict)
+    #: The statement's materialized WITH queries, by their numbers.
+    materialized: tuple[Relation, ...] = ()
+    #: What is planned is one of several steps of a statement.
+    is_step: bool = False
+
+    def with_materialized(self, queries: tuple[Relation, ...]) -> Surroundings:
+        """Return the surroundings for a statement with these materialized WITH queries."""
+        if not queries:
+            return self
+        return replace(self, materialized=queries, estimates=self.estimates.with_materialized(queries))
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +162,7 @@ def _planned(statement: AnalyzedStatement, around: Surroundings) -> Planned:
 
 
 def _chain(statement: AnalyzedChain, around: Surroundings) -> Planned:
-    planned = [plan_statement(step, around) for step in statement.steps]
+    planned = [plan_statement(step, replace(around, is_step=True)) for step in statement.steps]
     steps = tuple(one.plan for one in planned if isinstance(one.plan, QueryPlan | InsertPlan | UpdatePlan | DeletePlan))
     plan = ChainPlan(steps=steps, first_parameter=statement.first_parameter, merge=statement.merge)
     return Planned(plan, planned[-1].columns if statement.merge is None else None)
@@ -164,6 +175,23 @@ def plan_readable(
 
     Rows to be changed are always read by their keys if they can be: a search would miss the newest.
     """
+    planned = _plan_phases(query, around, may_be_direct=may_be_direct, is_for_change=is_for_change)
+    if not around.materialized:
+        return planned
+
+    def plan_with_query(relation: Relation) -> QueryPlan:
+        with_query = AnalyzedQuery(relation=relation, columns=output_columns(relation))
+        return _plan_phases(with_query, around, may_be_direct=False, is_for_change=False).plan
+
+    first = plan_materialized(
+        query.relation, planned.plan, around.materialized, plan_with_query, is_step=around.is_step
+    )
+    return replace(planned, plan=msgspec.structs.replace(planned.plan, subplans=first + planned.plan.subplans))
+
+
+def _plan_phases(
+    query: AnalyzedQuery, around: Surroundings, *, may_be_direct: bool, is_for_change: bool
+) -> PlannedQuery:
     relation = with_unique_columns(query.relation)
     columns = output_columns(relation)
     optimized = optimize(relation, around.fold, around.settings, around.estimates)

@@ -1,0 +1,60 @@
+"""Plans the materialized WITH queries that a query reads, as subplans that run before it.
+
+Each subplan gives only the columns that the optimized readers still need. It names them by their index among all columns
+of the WITH query, which is the ``source`` by which a :class:`~cratepy.model.relations.MaterializedScan` finds them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from cratepy.model.plan import MATERIALIZED, MATERIALIZED_FOR_STEPS, QueryPlan, SubPlan
+from cratepy.model.relations import Item, MaterializedScan, Project, Relation, output_columns
+from cratepy.sql.plan.walk import all_ids, operators, reference
+
+
+def plan_materialized(
+    reader: Relation,
+    reader_plan: QueryPlan,
+    definitions: Sequence[Relation],
+    plan: Callable[[Relation], QueryPlan],
+    *,
+    is_step: bool,
+) -> tuple[SubPlan, ...]:
+    """Return the subplans for a query, each after those that it reads.
+
+    ``is_step`` says that later steps of the statement read the same rows. All columns are kept then, and the WITH query
+    runs even if this step turns out not to need it, because the step may change the tables that it reads.
+    """
+    needed: dict[int, set[str]] = {}
+
+    def add_reads(relation: Relation, planned: QueryPlan) -> None:
+        for scan in _scans([relation] if is_step else _relations(planned)):
+            needed.setdefault(scan.number, set()).update(column.source for column in scan.columns)
+
+    add_reads(reader, reader_plan)
+    subplans: list[SubPlan] = []
+    while needed:
+        # A WITH query reads only those with lower numbers, so all readers of the highest one are known.
+        number = max(needed)
+        relation = _with_columns(definitions[number], needed.pop(number))
+        planned = plan(relation)
+        subplans.append(SubPlan(slot=number, kind=MATERIALIZED_FOR_STEPS if is_step else MATERIALIZED, plan=planned))
+        add_reads(relation, planned)
+    return tuple(reversed(subplans))
+
+
+def _relations(plan: QueryPlan) -> list[Relation]:
+    return [phase.relation for one in (plan, *(subplan.plan for subplan in plan.subplans)) for phase in one.phases]
+
+
+def _scans(relations: Iterable[Relation]) -> list[MaterializedScan]:
+    return [node for relation in relations for node in operators(relation) if isinstance(node, MaterializedScan)]
+
+
+def _with_columns(relation: Relation, sources: set[str]) -> Relation:
+    """Project the columns with these indexes; at least one, because a batch without columns loses its row count."""
+    columns = output_columns(relation)
+    first_id = max(all_ids(relation)) + 1
+    indexes = [index for index in range(len(columns)) if str(index) in sources] or [0]
+    return Project(relation, tuple(Item(first_id + index, str(index), reference(columns[index])) for index in indexes))
