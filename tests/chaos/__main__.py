@@ -1,5 +1,7 @@
 """``python -m tests.chaos --rounds 100 --seed 1``: five real nodes in network namespaces go through rounds of faults while clients work.
 
+Columns are added, tables are resized, saved and restored all the while (:mod:`tests.chaos.operations`).
+
 Every answer is recorded. Rows are judged two epochs after they were used and again at the end, then all copies are compared. A failure prints
 the seed and the plan of faults and keeps the history and the logs. Needs root, iproute2 and iptables (Debian: apt-get install -y iproute2
 iptables).
@@ -8,6 +10,7 @@ iptables).
 from __future__ import annotations
 
 import argparse
+import contextlib
 import shutil
 import sys
 import tempfile
@@ -21,6 +24,7 @@ from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
 from tests.chaos.faults import KINDS, REPLICAS, Round, carry_out, first_ready, made_plan, wait_green
 from tests.chaos.history import Finding, History
+from tests.chaos.operations import CHECKS, Operations
 from tests.netns.network import Network, stop_on_signals, unavailable
 
 NODES: Final = 5
@@ -30,6 +34,8 @@ ROUNDS_PER_EPOCH: Final = 4
 DISK_MB: Final = 256
 #: Between two rounds so many calls succeed.
 CALLS_BETWEEN: Final = 100
+#: The mean pause between two new columns; other operations are rarer.
+OPERATION_PAUSE_S: Final = 2.0
 
 
 def main() -> int:
@@ -81,8 +87,12 @@ class Run:
         self.rounds_done = 0
         self._directory, self._plan = directory, plan
         self._history = History()
-        self._network = Network(directory, NODES, disk_mb=DISK_MB)
+        repositories = directory / "repositories"
+        self._network = Network(directory, NODES, settings=(f"path.repo={repositories}",), disk_mb=DISK_MB)
         self._clients = Clients(self._network.nodes, REPLICAS, self._history, seed=seed)
+        self._operations = Operations(
+            self._network.nodes, self._clients, repositories=repositories, seed=seed, pause_s=OPERATION_PAUSE_S
+        )
         self._findings: list[Finding] = []
         self._recoveries: list[float] = []
 
@@ -91,10 +101,13 @@ class Run:
         with self._network as network:
             network.start_all()
             self._clients.create_tables(shards=SHARDS, epochs=len(self._plan) // ROUNDS_PER_EPOCH + 1)
+            self._operations.create_tables()
             wait_green(network)
             with self._clients:
-                for number, one in enumerate(self._plan):
-                    self._round(number, one)
+                with self._operations:
+                    for number, one in enumerate(self._plan):
+                        self._round(number, one)
+                    self._operations.wait_for_all_checks()
                 self._recoveries.append(wait_green(network))
             self._check_end()
 
@@ -102,13 +115,17 @@ class Run:
         began = time.monotonic()
         self._clients.wait_for_calls(CALLS_BETWEEN)
         print(f"{time.strftime('%H:%M:%S')} {number + 1}: {_told(one)}", end="", flush=True)
-        carry_out(self._network, one)
+        loses_disk = any(fault.kind == "wiped" for fault in one.faults)
+        with self._operations.paused() if loses_disk else contextlib.nullcontext():
+            carry_out(self._network, one)
         if not one.is_followed_at_once:
             self._recoveries.append(wait_green(self._network))
             print(f"; recovered in {self._recoveries[-1]:.1f} s", end="")
         print(f"; {time.monotonic() - began:.0f} s", flush=True)
         if self._clients.unexpected:
             raise AssertionError(f"a client was told: {self._clients.unexpected[:3]}")
+        if self._operations.failures:
+            raise AssertionError(f"an operation has failed: {self._operations.failures[:3]}")
         self.rounds_done = number + 1
         if self.rounds_done % ROUNDS_PER_EPOCH == 0:
             self._clients.epoch += 1
@@ -125,6 +142,7 @@ class Run:
     def _check_end(self) -> None:
         """All rows are read once more, and all copies are compared."""
         self._found(self._history.judged_at_the_end(first_ready(self._network), REPLICAS))
+        self.failures += self._operations.failures
         self.failures += differing_copies(self._network, REPLICAS)
 
     def report(self) -> None:
@@ -137,6 +155,8 @@ class Run:
         print(f"; {outcomes['unreachable']} times a node was not reached")
         print("errors: " + "; ".join(f"{count} {what}" for what, count in self._clients.errors.most_common(12)))
         print("rows: " + ", ".join(f"{told[kind]} {kind}" for kind in ("lost", "doubled", "stale", "dirty")))
+        counts = dict.fromkeys(CHECKS, 0) | self._operations.counts
+        print("operations: " + ", ".join(f"{count} {what}" for what, count in counts.items()))
         print(f"longest pause of a client {self._clients.longest_pause_s:.1f} s", end="")
         print(f", longest recovery {max(self._recoveries, default=0):.1f} s")
         print("slowest statement: {:.1f} s until {}".format(*self._history.slowest))

@@ -11,7 +11,7 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Final, Self
 
 from demo.processes import Node, polls
@@ -37,6 +37,11 @@ _PROGRESS_TIMEOUT_S: Final = 120.0
 _COLUMNS: Final = "(id BIGINT PRIMARY KEY, epoch INTEGER, v BIGINT)"
 
 
+def counters_of(epoch: int) -> list[int]:
+    """Return the keys of an epoch's counters."""
+    return [epoch * _KEYS_PER_EPOCH + key for key in COUNTERS]
+
+
 class Clients:
     """``tables`` are those of :meth:`create_tables`, with their numbers of replicas. A context manager that ends the clients; raises AssertionError if one does not get an answer."""
 
@@ -53,8 +58,10 @@ class Clients:
         self.first_errors: dict[str, str] = {}
         self.successes = 0
         self.compares_seq_nos = True
+        #: Tables that may be resized. That gives a row another ``_seq_no`` although nobody has written it.
+        self.resized: set[str] = set()
         self._failures: list[Exception] = []
-        self._nodes, self._replicas, self._tables = nodes, tables, [*tables]
+        self._nodes, self._replicas, self.tables = nodes, tables, [*tables]
         self._numbers = itertools.count(1)
         self._is_over = threading.Event()
         self._threads = [
@@ -82,7 +89,7 @@ class Clients:
 
     def create_tables(self, *, shards: int, epochs: int) -> None:
         """With all counters, so that an UPDATE always finds them."""
-        keys = [epoch * _KEYS_PER_EPOCH + key for epoch in range(epochs) for key in COUNTERS]
+        keys = [key for epoch in range(epochs) for key in counters_of(epoch)]
         for table, replicas in self._replicas.items():
             self._nodes[0].sql(
                 f"CREATE TABLE {table} {_COLUMNS} CLUSTERED INTO {shards} SHARDS WITH (number_of_replicas = {replicas},"
@@ -101,7 +108,7 @@ class Clients:
 
     def rows_of(self, epoch: int) -> list[Row]:
         keys = [epoch * _KEYS_PER_EPOCH + key for key in (*REGISTERS, *COUNTERS)]
-        return [(table, key) for table in self._tables for key in keys]
+        return [(table, key) for table in self.tables for key in keys]
 
     # --- one client --------------------------------------------------------------------------------------------------
 
@@ -110,7 +117,7 @@ class Clients:
         answered = time.monotonic()
         try:
             while not self._is_over.is_set():
-                client = _Client(chance.choice(connections), self.history, self._numbers)
+                client = _Client(chance.choice(connections), self.history, self._numbers, self.resized)
                 try:
                     self._one_call(client, chance)
                 except (Refused, Unknown) as error:
@@ -134,7 +141,7 @@ class Clients:
                 connection.close()
 
     def _one_call(self, client: _Client, chance: random.Random) -> None:
-        table, epoch = chance.choice(self._tables), self.epoch
+        table, epoch = chance.choice(self.tables), self.epoch
         register = (table, epoch * _KEYS_PER_EPOCH + chance.choice(REGISTERS))
         lasting = (table, epoch * _KEYS_PER_EPOCH + chance.choice(_LASTING))
         counter = (table, epoch * _KEYS_PER_EPOCH + chance.choice(COUNTERS))
@@ -156,9 +163,14 @@ class _Client:
     """Each method is one statement (compare_and_set: two) and what it adds to the history."""
 
     def __init__(
-        self, connection: HttpClient | PostgresClient, history: History, numbers: itertools.count[int]
+        self,
+        connection: HttpClient | PostgresClient,
+        history: History,
+        numbers: itertools.count[int],
+        resized: Set[str],
     ) -> None:
         self._connection, self._history, self._numbers = connection, history, numbers
+        self._resized = resized
         self.node_name = connection.node_name
 
     def _ask(
@@ -215,6 +227,9 @@ class _Client:
             row,
             operation,
         )
+        if answer.row_count == 0 and "_seq_no" in versions and row[0] in self._resized:
+            self._history.refuse(row, Call(begun, ended, operation), "the row has another _seq_no")
+            return
         self._history.add(
             row, Call(begun, ended, CompareAndSet(expected, operation.value, was_done=answer.row_count == 1))
         )

@@ -222,7 +222,8 @@ def moved(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
     """A copy is sent to a node that has none of its shard."""
     node = first_ready(cluster)
     homes: dict[tuple[str, int], list[str]] = {}
-    for table, shard, name in node.sql("SELECT table_name, id, node['name'] FROM sys.shards ORDER BY 1, 2, 3")["rows"]:
+    query = "SELECT table_name, id, node['name'] FROM sys.shards WHERE schema_name = 'doc' ORDER BY 1, 2, 3"
+    for table, shard, name in node.sql(query)["rows"]:
         homes.setdefault((table, shard), []).append(name)
     first, second, third = fault.order[:3]
     (table, shard), names = [*homes.items()][(first * len(fault.order) + second) % len(homes)]

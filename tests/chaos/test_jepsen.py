@@ -1,6 +1,7 @@
 """The three faults that Jepsen found in CrateDB 0.54.9, looked for on three real nodes: `make chaos` at length, without a network to cut.
 
 Source: https://aphyr.com/posts/332-jepsen-crate-0-54-9-version-divergence. One run serves all tests.
+Columns are added, and tables are resized, saved and restored during it.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
 from tests.chaos.faults import Fault, Round, carry_out, wait_green
 from tests.chaos.history import Finding, History
+from tests.chaos.operations import Operations
 
 pytestmark = pytest.mark.processes
 
@@ -34,6 +36,7 @@ class Outcome:
 
     findings: list[Finding]
     differing_copies: list[str]
+    failed_operations: list[str]
 
     def of_kind(self, *kinds: str) -> list[Finding]:
         return [finding for finding in self.findings if finding.kind in kinds]
@@ -41,18 +44,24 @@ class Outcome:
 
 @pytest.fixture(scope="module")
 def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
-    with Cluster(tmp_path_factory.mktemp("jepsen")) as cluster:
+    directory = tmp_path_factory.mktemp("jepsen")
+    repositories = directory / "repositories"
+    with Cluster(directory, settings=(f"path.repo={repositories}",)) as cluster:
         history = History()
         clients = Clients(cluster.nodes, TABLES, history, seed=1)
         clients.create_tables(shards=1, epochs=1)
+        operations = Operations(cluster.nodes, clients, repositories=repositories, seed=1, pause_s=0.3)
+        operations.create_tables()
         wait_green(cluster)
-        with clients:
+        with clients, operations:
             for one in PLAN:
                 clients.wait_for_calls(100)
                 carry_out(cluster, one)
-            wait_green(cluster)
+            operations.wait_for_all_checks()
+        wait_green(cluster)
         assert clients.unexpected == []
-        return Outcome(history.judged_at_the_end(cluster.nodes[0], TABLES), differing_copies(cluster, ["one"]))
+        findings = history.judged_at_the_end(cluster.nodes[0], TABLES)
+        return Outcome(findings, differing_copies(cluster, ["one"]), operations.failures)
 
 
 def test_updates_by_version_are_not_lost(outcome: Outcome) -> None:
@@ -68,3 +77,8 @@ def test_there_are_no_dirty_reads(outcome: Outcome) -> None:
 def test_copies_do_not_diverge(outcome: Outcome) -> None:
     """Every copy has the same rows with the same versions when it is the only one left."""
     assert outcome.differing_copies == []
+
+
+def test_new_columns_and_backups_keep_what_was_acknowledged(outcome: Outcome) -> None:
+    """Values of added columns stay, and a successful snapshot restores every row from before its beginning."""
+    assert outcome.failed_operations == []
