@@ -93,6 +93,10 @@ class Workshop:
             return replace(fragment, nodes=(self.handler_id,))
         if fragment.nodes == (self.handler_id,):
             return fragment
+        return self.gathered(fragment)
+
+    def gathered(self, fragment: Fragment) -> Fragment:
+        """Send all rows to the handler through an exchange, even if they are there: the fragment then runs exactly once."""
         return Fragment(relation=self._sent(fragment, Gather(_LATER)), nodes=(self.handler_id,))
 
     def together(self, fragment: Fragment) -> Fragment:

@@ -68,7 +68,7 @@ from cratepy.sql.plan.placement import shard_sources, system_nodes
 from cratepy.sql.plan.rules.limits import rows_wanted
 from cratepy.sql.plan.sharing import with_shared_groups
 from cratepy.sql.plan.subqueries import is_self_contained
-from cratepy.sql.plan.volatility import is_volatile
+from cratepy.sql.plan.volatility import depends_on_row_order, gives_same_rows_again, is_volatile
 from cratepy.sql.plan.walk import all_ids, expressions_of, with_output
 
 
@@ -224,7 +224,11 @@ def _on_handler(relation: Relation, shop: Workshop) -> Fragment:
     def gathered(part: Relation) -> Relation:
         if not is_self_contained(part) or part is relation:
             return with_children(part, [gathered(child) for child in children(part)])
-        parts.append(shop.at_handler(distribute(part, shop)))
+        fragment = distribute(part, shop)
+        # The engine reads the outer rows of a correlated subquery twice: for the values to look up, and to join the results.
+        is_outer = isinstance(relation, Apply) and part is relation.left
+        must_run_once = is_outer and (not gives_same_rows_again(part) or depends_on_row_order(part))
+        parts.append(shop.gathered(fragment) if must_run_once else shop.at_handler(fragment))
         return parts[-1].relation
 
     rebuilt = gathered(relation)

@@ -53,7 +53,7 @@ from cratepy.model.relations import (
 from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, array_of
 from cratepy.records import dataclass
 from cratepy.sql.plan.decorrelation import as_plain, equality_with, pull, pull_for_existence
-from cratepy.sql.plan.volatility import gives_same_rows_again
+from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, gives_same_rows_again
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
@@ -64,6 +64,7 @@ from cratepy.sql.plan.walk import (
     passed_on,
     reference,
     substitute,
+    with_output,
 )
 
 #: What the comparison of ANY/ALL over an array can be.
@@ -98,11 +99,25 @@ def rewrite_subqueries(relation: Relation, subqueries: Subqueries) -> Relation:
     """The relation without the Applies that can be computed first or joined."""
     if isinstance(relation, Filter):
         relation = _rewrite_filter(relation, subqueries)
+    if isinstance(relation, Apply) and _has_volatile_operand(relation):
+        return rewrite_subqueries(_with_operand_column(relation, subqueries.new_id()), subqueries)
     if isinstance(relation, Apply):
         left = rewrite_subqueries(relation.left, subqueries)
         right = rewrite_subqueries(relation.right, subqueries)
         return _rewrite_value(with_children(relation, [left, right]), subqueries)
     return with_children(relation, [rewrite_subqueries(child, subqueries) for child in children(relation)])
+
+
+def _has_volatile_operand(apply: Apply) -> bool:
+    return apply.operand is not None and calls_any(apply.operand, VOLATILE_FUNCTIONS)
+
+
+def _with_operand_column(apply: Apply, column_id: int) -> Relation:
+    """Compute the operand of IN, ANY or ALL once for each outer row, and not once for each value it is compared with."""
+    assert apply.operand is not None
+    left = Project(apply.left, (*map(passed_on, output_columns(apply.left)), Item(column_id, "operand", apply.operand)))
+    compared = msgspec.structs.replace(apply, left=left, operand=Column(column_id, "operand", apply.operand.type))
+    return with_output(compared, output_columns(apply))
 
 
 def is_self_contained(relation: Relation) -> bool:
@@ -133,7 +148,7 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
         wants_false = next((p for p in asked if p == Call("op_not", (column,), BOOLEAN)), None)
         predicate: Expression | None = wants_true or wants_false
         joined = None
-        if predicate is not None:
+        if predicate is not None and not _has_volatile_operand(apply):
             joined = _as_join(apply, base, is_wanted=wants_true is not None, subqueries=subqueries)
         if predicate is None or joined is None:
             base = msgspec.structs.replace(apply, left=base)
