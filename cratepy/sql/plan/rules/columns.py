@@ -247,6 +247,10 @@ def _inlined(items: tuple[Item, ...], inner: tuple[Item, ...]) -> tuple[Item, ..
 
 
 def _may_inline(inner: tuple[Item, ...], outer: Sequence[Item]) -> bool:
+    types = {item.id: item.expression.type for item in inner}
+    columns = (item.expression for item in outer if isinstance(item.expression, Column))
+    if any(types.get(column.id, column.type) != column.type for column in columns):
+        return False  # The column is read as a wider type (varchar as text), which its expression does not have.
     uses = Counter(n.id for item in outer for n in nodes(item.expression) if isinstance(n, Column))
     computed = [item for item in inner if not isinstance(item.expression, Column | Literal | Parameter | SubqueryValue)]
     if any(uses[item.id] > 1 or is_volatile(item.expression) for item in computed):
