@@ -227,6 +227,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE VIEW vault.recap AS SELECT 1",
         "ALTER TABLE own.decoy OWNER TO victim",
         f"{_RESTORE} [ALL|TABLES]",
+        f"{_RESTORE} TABLES WITH (table_rename_pattern = '^(w.*)', table_rename_replacement = '$1_*')",
     ),
 }
 

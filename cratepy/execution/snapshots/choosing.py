@@ -58,6 +58,8 @@ def restore_command(
     tables: list[RestoredTable] = []
     entries: list[str] = []
     for one in chosen:
+        # This comes first because the error for an invalid new name would show the name of a hidden table.
+        authorize_restored_table(one.table, one.table.name, state, access)
         name = _renamed(plan, one.table.name)
         authorize_restored_table(one.table, name, state, access)
         uuid = new_id()
