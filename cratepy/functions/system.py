@@ -87,7 +87,7 @@ def _typeof_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
 
 
 def _no_wait(seconds: float) -> None:
-    """The engine waits where it can be stopped, before a fragment starts; row by row nothing is waited for."""
+    """The statement waits once before its query runs (``execution.distributed.pg_sleep``), so a row does not wait."""
     if seconds < 0:
         raise SQLParseError("timeout value is negative")
 

@@ -338,8 +338,6 @@ def _cast(expression: Cast, text: Text) -> str:
 
 
 def _call(expression: Call, text: Text) -> str:
-    if expression.function == "pg_sleep" and not has_columns(expression):
-        return _waited(expression, text)
     if expression.function == BIND:
         return _bound(expression, text)
     if expression.function in ("op_and", "op_or"):
@@ -595,15 +593,6 @@ def _first_replaced(expression: Call, text: Text) -> str | None:
     native = f"regexp_replace({{0}}, {{1}}, {literal(new.replace('$1', '${1}'), TEXT, text)})"
     ours = _kernel_call(expression.function, (TEXT,) * 3, TEXT, ["{args}"], text)
     return f"CASE WHEN contains({{0}}, chr(10)) THEN {ours} ELSE {arrow_cast(native, TEXT)} END"
-
-
-def _waited(expression: Call, text: Text) -> str:
-    """pg_sleep waits while the fragment is prepared: there it blocks a worker thread of ours, none of the engine's."""
-    seconds = value_of(expression.arguments[0], NO_COLUMNS, text.context)
-    if seconds is not None:
-        value_of(expression, NO_COLUMNS, text.context)
-        text.notes.wait(seconds)
-    return arrow_cast("NULL", expression.type)
 
 
 def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, arguments: list[str], text: Text) -> str:
