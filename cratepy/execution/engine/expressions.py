@@ -23,6 +23,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.execution.engine.guarding import chain_as_case, guarded_conditions, guarded_operand, halves
+from cratepy.execution.engine.inputs import FIRST_ROWS, SET_ROWS_MAX
 from cratepy.execution.engine.kernels import (
     Notes,
     arrow_types,
@@ -105,8 +106,6 @@ _ROW_COUNTER: Final = "random()"
 _CHAIN_MAX: Final = 16
 #: A longer chain of AND or OR whose operands can fail is guarded by one CASE instead of by halves.
 _HALVED_CHAIN_MAX: Final = 8
-#: Rows a set-returning function in the select list may make of one row.
-_SET_ROWS_MAX: Final = 5_000_000
 
 
 @dataclass(slots=True)
@@ -629,6 +628,10 @@ def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, argum
 
 def set_call(expression: Expression, text: Text) -> str:
     """A set-returning call as an array of what it returns for the row."""
+    count = SET_ROWS_MAX + 1
+    match expression:
+        case Call(function=name, arguments=(call, Literal(int() as wanted))) if name == FIRST_ROWS:
+            expression, count = call, wanted
     assert isinstance(expression, Call)
     name, types = expression.function, tuple(argument.type for argument in expression.arguments)
     result = DataType("array", element=expression.type)
@@ -638,10 +641,10 @@ def set_call(expression: Expression, text: Text) -> str:
     is_record = expression.type.kind == "record"
 
     def values(*arguments: Any) -> list[Any]:
-        found = itertools.islice(rows(arguments, types), _SET_ROWS_MAX + 1)
+        found = itertools.islice(rows(arguments, types), count)
         items = [list(row) if is_record else row[0] for row in found]
-        if len(items) > _SET_ROWS_MAX:
-            raise CircuitBreaking(f"{name} made more than the limit of {_SET_ROWS_MAX} rows for one row")
+        if len(items) > SET_ROWS_MAX:
+            raise CircuitBreaking(f"{name} made more than the limit of {SET_ROWS_MAX} rows for one row")
         return items
 
     def make() -> Callable[..., Any]:
@@ -650,7 +653,7 @@ def set_call(expression: Expression, text: Text) -> str:
         return lambda counter: encoded([values() for _ in range(len(counter))], result)
 
     inputs = arrow_types(types) if types else [pa.float64()]
-    kernel = text.kernel(("set", name, types, result), make, inputs, arrow_type(result))
+    kernel = text.kernel(("set", name, types, result, count), make, inputs, arrow_type(result))
     arguments = ", ".join(render(argument, text) for argument in expression.arguments)
     return f"{kernel}({arguments or _ROW_COUNTER})"
 

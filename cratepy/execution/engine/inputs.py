@@ -13,18 +13,24 @@ from typing import Any, Final, Protocol
 
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.kernels import encoded
-from cratepy.functions.evaluate import NO_COLUMNS, subexpressions, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, subexpressions, value_of
 from cratepy.functions.registry import is_table_function, table_function_of
+from cratepy.functions.result_sizes import reserve
 from cratepy.model.arrow import arrow_schema
-from cratepy.model.expressions import Call, OuterColumn
+from cratepy.model.expressions import Call, Expression, Literal, OuterColumn
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
     ExchangeInput,
     Filter,
+    Item,
     KeyRead,
+    Limit,
     OutputColumn,
+    Project,
+    ProjectSet,
     Relation,
     RowCount,
     Scan,
@@ -35,6 +41,7 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.types import BIGINT
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 
@@ -45,6 +52,10 @@ _BATCH_ROWS: Final = 8_192
 TABLE_FUNCTION_ROWS_MAX: Final = 20_000_000
 #: A series of at most so many numbers is made as a batch; a longer one is left to the engine, which makes it piece by piece.
 SERIES_ROWS_MAX: Final = 100_000
+#: Rows that a set-returning function in the select list may make of one row.
+SET_ROWS_MAX: Final = 5_000_000
+#: ``FIRST_ROWS(call, n)`` stands for the first n rows of a set-returning call. It exists only inside of the engine.
+FIRST_ROWS: Final = "_first_rows"
 
 
 class Unread(Protocol):
@@ -144,8 +155,37 @@ class _Binder:
                 if any(_is_correlated(argument) for argument in relation.arguments):
                     return relation
                 return self._input(table_function_input(relation, self._context), relation.columns)
+            case ProjectSet() if (series := _endless_series(relation, self._context)) is not None:
+                return self._input(series, series.columns)
+            case Limit() if (shortened := self._with_first_rows(relation)) is not None:
+                return shortened
             case _:
                 return with_children(relation, [self.bound(child) for child in children(relation)])
+
+    def _with_first_rows(self, limit: Limit) -> Relation | None:
+        """Bind a LIMIT whose rows come straight from set-returning functions, which then make only those rows."""
+        source, projections = limit.child, []
+        while isinstance(source, Project):
+            projections.append(source)
+            source = source.child
+        bounds = [bound for bound in (limit.count, limit.offset) if bound is not None]
+        if not isinstance(source, ProjectSet | TableFunction) or limit.count is None or any(map(has_columns, bounds)):
+            return None
+        count, *offset = (value_of(bound, NO_COLUMNS, self._context) for bound in bounds)
+        end = -1 if count is None else count + sum(filter(None, offset))
+        if not 0 <= end <= SERIES_ROWS_MAX:
+            return None
+        bound: Relation
+        if isinstance(source, ProjectSet):
+            items = (Item(item.id, item.name, _first_rows(item.expression, end)) for item in source.items)
+            bound = ProjectSet(self.bound(source.child), tuple(items))
+        elif any(map(_is_correlated, source.arguments)):
+            return None
+        else:
+            bound = self._input(table_function_input(source, self._context, rows_max=end), source.columns)
+        for parent in (*reversed(projections), limit):
+            bound = with_children(parent, [bound])
+        return bound
 
     def _input(self, given: EngineInput, columns: tuple[OutputColumn, ...]) -> ExchangeInput:
         self.inputs.append(given)
@@ -158,6 +198,23 @@ def bind(
     """The tree over numbered inputs, and the inputs."""
     binder = _Binder(given, context)
     return binder.bound(relation), binder.inputs
+
+
+def _first_rows(call: Expression, count: int) -> Expression:
+    is_series = isinstance(call, Call) and call.function == "generate_series"
+    return Call(FIRST_ROWS, (call, Literal(count, BIGINT)), call.type) if is_series else call
+
+
+def _endless_series(relation: ProjectSet, context: StatementContext) -> Series | None:
+    """Return ``SELECT generate_series(…)`` without FROM as a stream, if it is too long to be made as one array."""
+    match relation:
+        case ProjectSet(Values(rows=((),)), (Item(expression=Call("generate_series") as call),)):
+            if any(has_columns(argument) or is_volatile(argument) for argument in call.arguments):
+                return None
+            values = [value_of(argument, NO_COLUMNS, context) for argument in call.arguments]
+            series = None if None in values else _long_series(output_columns(relation), values)
+            return series if series is not None and series.row_count > SET_ROWS_MAX else None
+    return None
 
 
 def _is_correlated(expression: Any) -> bool:
@@ -189,20 +246,25 @@ def _batch(columns: tuple[OutputColumn, ...], rows: list[Sequence[Any]]) -> pa.R
     if not columns:
         return pa.record_batch({ROW_MARKER: pa.array([None] * len(rows), pa.int8())})
     arrays = [encoded([row[i] for row in rows], column.type) for i, column in enumerate(columns)]
-    return pa.RecordBatch.from_arrays(arrays, schema=arrow_schema(columns))
+    batch = pa.RecordBatch.from_arrays(arrays, schema=arrow_schema(columns))
+    if (size := batch.get_total_buffer_size()) >= limits.LARGE_BATCH_BYTES:
+        reserve("the rows of a table function", size)
+    return batch
 
 
-def table_function_input(relation: TableFunction, context: StatementContext) -> EngineInput:
-    """The rows of a function in FROM."""
+def table_function_input(
+    relation: TableFunction, context: StatementContext, *, rows_max: int | None = None
+) -> EngineInput:
+    """The rows of a function in FROM; rows after the first ``rows_max`` may be left out."""
     values = [value_of(argument, NO_COLUMNS, context) for argument in relation.arguments]
     if relation.function == "generate_series" and not relation.with_ordinality and None not in values:
-        series = _long_series(relation, values)
+        series = _long_series(relation.columns, values)
         if series is not None:
             return series
     rows: Iterator[Sequence[Any]] = _rows(relation, values, context)
     if relation.with_ordinality:
         rows = ((*row, number) for number, row in enumerate(rows, 1))
-    return rows_input(relation.columns, rows)
+    return rows_input(relation.columns, itertools.islice(rows, rows_max))
 
 
 def _rows(relation: TableFunction, values: list[Any], context: StatementContext) -> Iterator[Sequence[Any]]:
@@ -214,12 +276,12 @@ def _rows(relation: TableFunction, values: list[Any], context: StatementContext)
     return iter([(value_of(call, NO_COLUMNS, context),)])
 
 
-def _long_series(relation: TableFunction, values: list[Any]) -> Series | None:
+def _long_series(columns: tuple[OutputColumn, ...], values: list[Any]) -> Series | None:
     """A series of integers too long to be made at once; None for all others."""
-    if not isinstance(values[0], int) or relation.columns[0].type.kind not in ("integer", "bigint"):
+    if not isinstance(values[0], int) or columns[0].type.kind not in ("integer", "bigint"):
         return None
     first, last = values[0], values[1]
     step = values[2] if len(values) > 2 else 1
     if step == 0 or (last - first) // step + 1 <= SERIES_ROWS_MAX:
         return None
-    return Series(relation.columns, first, first + (last - first) // step * step, step)
+    return Series(columns, first, first + (last - first) // step * step, step)
