@@ -35,6 +35,19 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
     return sum(array_bytes(column) for column in batch.columns)
 
 
+def widest_row_bytes(batch: pa.RecordBatch) -> int:
+    """Estimate the bytes of the longest texts and lists of a batch together; 0 for a small batch."""
+    if batch.get_total_buffer_size() <= _SMALL_BYTES:
+        return 0
+    total = 0
+    for column in batch.columns:
+        if _is_view(column.type):
+            total += int(_view_lengths(column).max(initial=0))
+        elif pa.types.is_list(column.type) and (lengths := np.diff(column.offsets.to_numpy())).any():
+            total += array_bytes(column) * int(lengths.max()) // int(lengths.sum())
+    return total
+
+
 def slices(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) -> Iterator[pa.RecordBatch]:
     """The batch in pieces that a stream may carry: bounded in rows and in bytes (but at least one row each); 0: a stream's bounds."""
     rows = batch.num_rows
@@ -101,11 +114,13 @@ def _has_views(data_type: pa.DataType) -> bool:
 
 def _view_bytes(array: pa.Array) -> int:
     """Bytes outside the views that the rows of a view array refer to."""
-    views = array.buffers()[1]
-    if views is None or len(array) == 0:
-        return 0
-    lengths = np.frombuffer(views, dtype=np.int32)[array.offset * 4 : (array.offset + len(array)) * 4 : 4]
+    lengths = _view_lengths(array)
     return int(lengths[lengths > _INLINE_BYTES].sum(dtype=np.int64))
+
+
+def _view_lengths(array: pa.Array) -> np.ndarray:
+    views = np.frombuffer(array.buffers()[1] or b"", dtype=np.int32)
+    return views[array.offset * 4 : (array.offset + len(array)) * 4 : 4]
 
 
 def array_bytes(array: pa.Array) -> int:

@@ -230,7 +230,7 @@ def time_zone(name: str, message: str) -> datetime.tzinfo:
     if name not in _UNKNOWN_ZONES and ".." not in name and name != name.lower():
         try:
             return zoneinfo.ZoneInfo(name)
-        except (zoneinfo.ZoneInfoNotFoundError, ValueError) as error:
+        except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError) as error:
             raise SQLParseError(message.format(name)) from error
     raise SQLParseError(message.format(name))
 

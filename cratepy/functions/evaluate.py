@@ -12,10 +12,11 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, assert_never
 
-from cratepy.errors import CrateError
+from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.functions.casts import convert, tried
 from cratepy.functions.operators import any_of, compared
 from cratepy.functions.registry import declaration_of
+from cratepy.functions.result_sizes import with_size_check
 from cratepy.functions.signatures import Declaration
 from cratepy.model.expressions import (
     BIND,
@@ -79,6 +80,8 @@ def _cast(expression: Cast, row: Row, context: StatementContext) -> Any:
         return convert(value, source, expression.type, is_implicit=expression.is_implicit)
     try:
         value = value_of(expression.argument, row, context)
+    except CircuitBreaking:
+        raise
     except CrateError:
         return None
     return tried(value, source, expression.type)
@@ -128,12 +131,11 @@ def _in_list(expression: InList, row: Row, context: StatementContext) -> bool | 
 
 @functools.lru_cache(maxsize=_ROW_FUNCTIONS_CACHED)
 def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-    """The Python function of a call, chosen by its types."""
+    """The Python function of a call, chosen by its types, with the check of its result's size."""
     declaration: Declaration = declaration_of(name)
-    if declaration.row_of is not None:
-        return declaration.row_of(arguments, result)
-    assert declaration.row is not None, name
-    return declaration.row
+    compute = declaration.row if declaration.row_of is None else declaration.row_of(arguments, result)
+    assert compute is not None, name
+    return with_size_check(declaration.name, compute, arguments, result)
 
 
 def subexpressions(expression: Expression) -> Iterator[Expression]:

@@ -98,7 +98,9 @@ def cast_bytes(value: Any, target: DataType) -> tuple[int, int]:
     is_parsed = is_parsed or leaf.kind in ("geo_point", "interval")
     work = parsed_bytes(value) if is_parsed and isinstance(value, str) else 0
     if leaf.kind not in ("character", "bit") or leaf.length is None:
-        return (len(value) if isinstance(value, str) and has_variable_size(target) else 0), work
+        size = len(value) if isinstance(value, str) and has_variable_size(target) else 0
+        is_escaped_bytea = target.kind == "bytea" and size and not value.startswith("\\x")
+        return 2 * size if is_escaped_bytea else size, work
     if target.element is None:
         return leaf.length, work
     return leaf.length * (value.count(",") + 1 if isinstance(value, str) else _count_leaves(value)), work

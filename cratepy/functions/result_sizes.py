@@ -14,9 +14,13 @@ Values below ``limits.LARGE_VALUE_BYTES`` pass both checks with one comparison.
 
 from __future__ import annotations
 
+import ctypes
+import gc
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar, TypeVarTuple
+
+import pyarrow as pa
 
 from cratepy import limits, machine
 from cratepy.errors import CircuitBreaking, StatementTooComplex
@@ -153,11 +157,23 @@ def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
         return
     NODE_MEMORY.unmeasured_bytes = 0
     used, allowed = machine.private_memory_bytes(), int(NODE_MEMORY.limit_bytes * limits.LARGE_VALUES_MEMORY_SHARE)
+    if needed <= allowed < used + needed:
+        # The frames of an earlier error may still hold large values, and allocators keep what was freed.
+        gc.collect()
+        release_free_memory()
+        used = machine.private_memory_bytes()
     if used + needed > allowed:
         raise CircuitBreaking(
             f"Allocating {needed} bytes for {name} failed: the node uses {used} bytes, and large values may fill it "
             f"up to the limit of {allowed} bytes (see the setting memory.limit)"
         )
+
+
+def release_free_memory() -> None:
+    """Make Arrow's allocator and the C library give their free memory back to the system."""
+    pa.default_memory_pool().release_unused()
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):  # glibc's
+        trim(ctypes.c_size_t(0))
 
 
 def call_on_event_loop(compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments) -> _Result:

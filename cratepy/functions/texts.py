@@ -26,8 +26,6 @@ from cratepy.model.expressions import Call, Literal
 from cratepy.model.names import quote_identifier
 from cratepy.model.types import TEXT, DataType
 
-#: CrateDB's limit for the length of lpad and rpad.
-_PAD_CHARS_MAX: Final = 50_000
 _WORD: Final = re.compile(r"[^\W_]+")
 _TRIMMED: Final = " "
 _BASE64: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=")
@@ -62,8 +60,8 @@ def _right(text: str, count: int) -> str:
 
 
 def _pad(text: str, length: int, fill: str, *, left: bool) -> str:
-    if length > _PAD_CHARS_MAX:
-        raise SQLParseError(f"len argument exceeds predefined limit of {_PAD_CHARS_MAX}")
+    if length > limits.PADDED_CHARS_MAX:
+        raise SQLParseError(f"len argument exceeds predefined limit of {limits.PADDED_CHARS_MAX}")
     if length <= len(text):
         return text[: max(length, 0)]
     if not fill:
@@ -74,17 +72,11 @@ def _pad(text: str, length: int, fill: str, *, left: bool) -> str:
 
 
 def _repeat(text: str, count: int) -> str:
-    if len(text) * count > limits.TEXT_RESULT_CHARS_MAX:
-        raise SQLParseError(f"result of repeat exceeds the limit of {limits.TEXT_RESULT_CHARS_MAX} characters")
     return text * count
 
 
 def _replace(text: str, old: str, new: str) -> str:
-    if not old:
-        return text
-    if len(new) > len(old) and text.count(old) * len(new) > limits.TEXT_RESULT_CHARS_MAX:
-        raise SQLParseError(f"result of replace exceeds the limit of {limits.TEXT_RESULT_CHARS_MAX} characters")
-    return text.replace(old, new)
+    return text.replace(old, new) if old else text
 
 
 def _translate(text: str, source: str, target: str) -> str:
@@ -116,7 +108,7 @@ def _upper_one(character: str) -> str:
 def _split_part(text: str, delimiter: str, index: int) -> str:
     if index < 1:
         raise SQLParseError("index in split_part must be greater than zero")
-    parts = text.split(delimiter) if delimiter else [text]
+    parts = text.split(delimiter, index) if delimiter else [text]
     return parts[index - 1] if index <= len(parts) else ""
 
 
@@ -147,7 +139,7 @@ def _chr(code: int) -> str:
 ENCODERS: Final[dict[str, Callable[[bytes], str]]] = {
     "hex": bytes.hex,
     "base64": lambda data: base64.b64encode(data).decode(),
-    "escape": lambda data: "".join(map(_escaped, data)),
+    "escape": lambda data: data.decode("latin-1").translate(_ESCAPED_BYTES),
 }
 
 
@@ -178,6 +170,9 @@ def _escaped(byte: int) -> str:
     if byte == 0x5C:
         return "\\\\"
     return chr(byte) if 0 < byte < 128 else f"\\{byte:03o}"
+
+
+_ESCAPED_BYTES: Final = [_escaped(byte) for byte in range(256)]
 
 
 def _decode(text: str, form: str) -> str:
@@ -344,13 +339,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         "lpad",
         ("text,integer -> text", "text,integer,text -> text"),
         lambda t, n, fill=" ": _pad(t, n, fill, left=True),
-        arrow=padding("lpad", _PAD_CHARS_MAX),
+        arrow=padding("lpad", limits.PADDED_CHARS_MAX),
     ),
     _text(
         "rpad",
         ("text,integer -> text", "text,integer,text -> text"),
         lambda t, n, fill=" ": _pad(t, n, fill, left=False),
-        arrow=padding("rpad", _PAD_CHARS_MAX),
+        arrow=padding("rpad", limits.PADDED_CHARS_MAX),
     ),
     _text("repeat", "text,integer -> text", _repeat),
     Declaration(

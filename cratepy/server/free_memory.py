@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import ctypes
 from typing import Final
 
 import psutil
-import pyarrow as pa
 import trio
 
 from cratepy import limits, machine
 from cratepy.execution.engine.engine import Engine
+from cratepy.functions.result_sizes import release_free_memory
 
 #: Of one processor: a node that uses less has no large work.
 _IDLE_SHARE: Final = 0.25
@@ -35,6 +34,4 @@ async def give_back_memory(engine: Engine) -> None:
 
 def _trim(engine: Engine) -> None:
     engine.release_unused()
-    pa.default_memory_pool().release_unused()
-    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):  # glibc's
-        trim(ctypes.c_size_t(0))
+    release_free_memory()

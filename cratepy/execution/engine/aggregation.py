@@ -25,11 +25,12 @@ import pyarrow as pa
 
 from cratepy.errors import SQLParseError
 from cratepy.execution.engine.batch_sizes import check_batch
-from cratepy.execution.engine.expressions import SORTED_BY, Text, direction, render, sort_keys
+from cratepy.execution.engine.expressions import SORTED_BY, Text, check_copy, direction, render, sort_keys
 from cratepy.execution.engine.failures import exhausted
 from cratepy.execution.engine.float_keys import key_order
 from cratepy.execution.engine.guarding import guarded_arguments
 from cratepy.execution.engine.kernels import Stopped, encoded
+from cratepy.execution.engine.text_copies import TextCopy
 from cratepy.execution.engine.window_evaluators import window_function
 from cratepy.execution.engine.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX
 from cratepy.functions.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_OF_HALVES, SUM_OF_WHOLES
@@ -284,7 +285,11 @@ def _without_repetitions(compute: Collector, types: Sequence[DataType]) -> Colle
 def _accounted(argument: Expression, text: Text) -> str:
     """The engine's pool does not see the texts that gathered views refer to: 17 GB were taken out of a pool of 5."""
     value = render(argument, text)
-    return f"arrow_cast({value}, 'LargeUtf8')" if is_text(argument.type) else value
+    return (
+        f"arrow_cast({check_copy(value, 'array_agg', TextCopy(1, 0), text)}, 'LargeUtf8')"
+        if is_text(argument.type)
+        else value
+    )
 
 
 def _is_constant(expression: Expression) -> bool:

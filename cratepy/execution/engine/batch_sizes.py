@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.batches import array_bytes
+from cratepy.functions.kernel_results import numbers
 from cratepy.functions.result_sizes import batch_bytes_max, check_result, reserve
+from cratepy.model import compute as pc
 
 
 class BatchTooLarge(Exception):
@@ -30,6 +33,14 @@ def check_batch(size: int, *, allowed_bytes: int = 0) -> None:
             reserve("a batch of rows", size)
         except CircuitBreaking as error:
             raise BatchTooLarge(error.message) from error
+
+
+def limit_batch_rows(batch_rows: int, row_bytes: int) -> int:
+    """Return the rows of a batch: fewer than ``batch_rows`` if the engine may repeat ``row_bytes`` in each row.
+
+    It repeats constants, the rows of a join and the input of unnest in places that no kernel sees.
+    """
+    return max(1, min(batch_rows, batch_bytes_max() // max(2 * row_bytes, 1)))
 
 
 def with_batch_check(kernel: Callable[..., Any], arguments: Sequence[Any], result: Any) -> Callable[..., Any]:
@@ -70,6 +81,14 @@ def make_operand_check(name: str, *, operands: int, constant_bytes: int) -> Call
         return texts
 
     return check
+
+
+def check_repeated_lists(lists: pa.Array, *sets: pa.Array) -> pa.Array:
+    """Return the lists if unnest may repeat each of them once for each element of the longest set in its row."""
+    lengths, *counts = (numbers(pc.list_value_length(array)).astype(np.int64) for array in (lists, *sets))
+    if elements := int(lengths.sum()):
+        check_batch(int(lengths @ np.maximum.reduce(counts)) * array_bytes(lists) // elements)
+    return lists
 
 
 def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Iterator[Sequence[pa.Array]]:

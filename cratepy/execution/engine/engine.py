@@ -20,17 +20,20 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.engine import failures
+from cratepy.execution.engine.batch_sizes import BatchTooLarge, limit_batch_rows
 from cratepy.execution.engine.decorrelate import without_subqueries
 from cratepy.execution.engine.expressions import Text
 from cratepy.execution.engine.float_keys import apply_comparison_keys
+from cratepy.execution.engine.frame_sizes import with_frame_sizes
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
-from cratepy.execution.engine.kernels import BatchTooLarge, Notes, encoded, weighed
+from cratepy.execution.engine.kernels import Notes, encoded, weighed
 from cratepy.execution.engine.layout import (
     BATCH_ROWS,
     LONG_BATCH_ROWS,
     NARROW_BATCH_ROWS,
     ONE_PARTITION_ROWS_MAX,
     has_join,
+    repeated_row_bytes,
     session_kind,
 )
 from cratepy.execution.engine.measures import FRAMES
@@ -44,6 +47,7 @@ from cratepy.execution.engine.substitution import substituted
 from cratepy.execution.engine.window_stages import split_windows
 from cratepy.functions.engine_casts import arrow_cast
 from cratepy.functions.evaluate import children, value_of
+from cratepy.functions.result_sizes import require_worker_thread
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, arrow_type, from_arrow
 from cratepy.model.expressions import Column, Expression
@@ -264,6 +268,7 @@ class Engine:
             except BatchTooLarge as error:
                 raise self._translated(error, Notes(), context) from error
         else:
+            require_worker_thread()
             return self._evaluated(items, batch, context)
         fields = [pa.field(f"c{item.id}", arrow_type(item.expression.type)) for item in items]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
@@ -304,18 +309,21 @@ class Engine:
     ) -> _Fragment:
         bound, inputs = bind(relation, given, context)
         flat = apply_comparison_keys(without_subqueries(bound))
+        row_bytes = repeated_row_bytes(flat, inputs)
+        flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES)
         flat = split_windows(flat, context, prefers_streaming=way in NARROW_BATCH_ROWS)
         memory_bytes = self.memory_of(context)
         text = Text(context, notes, memory_bytes)
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)
         sql = Renderer(text, guard, gathers_sides=way is Way.MERGING).sql(flat)
         series_check = guard.number_check() if any(isinstance(one, Series) for one in inputs) else ""
+        batch_rows = guard.batch_rows or (BATCH_ROWS if text.has_heavy_kernels else LONG_BATCH_ROWS)
         kind = session_kind(
             flat,
             inputs,
             way,
             threads=self._partitions,
-            batch_rows_max=guard.batch_rows or (BATCH_ROWS if text.has_heavy_kernels else LONG_BATCH_ROWS),
+            batch_rows_max=limit_batch_rows(batch_rows, row_bytes + text.literal_bytes),
             memory_bytes=memory_bytes,
             has_own_pool=memory_bytes < self._memory_bytes,
         )

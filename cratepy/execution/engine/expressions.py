@@ -22,6 +22,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
+from cratepy.execution.engine.batch_sizes import check_repeated_lists, make_operand_check
 from cratepy.execution.engine.guarding import chain_as_case, guarded_conditions, guarded_operand, halves
 from cratepy.execution.engine.inputs import FIRST_ROWS, SET_ROWS_MAX
 from cratepy.execution.engine.kernels import (
@@ -33,7 +34,6 @@ from cratepy.execution.engine.kernels import (
     once_for_equal_rows,
     row_kernel,
     user_kernel,
-    weight,
 )
 from cratepy.execution.engine.quantified import (
     ITEMS_INLINE_MAX,
@@ -53,14 +53,17 @@ from cratepy.execution.engine.repetition import (
     compared_constants,
     shielded,
 )
+from cratepy.execution.engine.text_copies import TextCopy, describe_copy, has_unknown_size, is_copying
 from cratepy.functions import failing
 from cratepy.functions.cast_kernels import cast_kernel, cast_name
 from cratepy.functions.casts import convert, tried
 from cratepy.functions.comparison_keys import canonicalize_nan, comparison_key
 from cratepy.functions.engine_casts import arrow_cast, arrow_name, native_cast
 from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, row_function, value_of
+from cratepy.functions.growth import value_bytes
 from cratepy.functions.patterns import like_pattern, like_tests
 from cratepy.functions.registry import declaration_of, table_function_of
+from cratepy.functions.result_sizes import row_bytes_max
 from cratepy.functions.texts import is_plain_split
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
 from cratepy.model.arrow import arrow_type, is_text
@@ -84,13 +87,14 @@ from cratepy.model.expressions import (
     operands,
 )
 from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Item
+from cratepy.model.relations import Item, OutputColumn
 from cratepy.model.types import (
     BIGINT,
     CONSTRUCTED_KINDS,
     NUMERIC,
     TEXT,
     DataType,
+    array_of,
     common_type,
     decimal_digits,
     numeric_of,
@@ -104,6 +108,8 @@ if TYPE_CHECKING:
 #: An argument for kernels that have none: its length is the number of rows.
 _ROW_COUNTER: Final = "random()"
 _CHAIN_MAX: Final = 16
+#: The engine fails on a LIKE whose regular expression has more than 10 MB; one wildcard takes up to 1 kB there.
+_ENGINE_LIKE_CHARS_MAX: Final = 4_096
 #: A longer chain of AND or OR whose operands can fail is guarded by one CASE instead of by halves.
 _HALVED_CHAIN_MAX: Final = 8
 
@@ -123,6 +129,10 @@ class Text:
     window_functions: list[WindowUDF] = field(default_factory=list)
     #: What the constants take that were computed for the fragment.
     constant_bytes: int = 0
+    #: The bytes of all constants in the text. The engine may repeat each of them for every row of a batch.
+    literal_bytes: int = 0
+    #: The expression of copying text functions whose arguments are being rendered.
+    text_copy: TextCopy | None = None
     #: Values whose identity names a kernel.
     kept: list[Any] = field(default_factory=list)
     repetition: Repetition = field(default_factory=Repetition)
@@ -169,13 +179,16 @@ class Text:
         *,
         is_volatile: bool = False,
         is_light: bool = False,
+        checks_sizes: bool = False,
     ) -> str:
         """The name of a kernel; equal keys share one. ``is_light``: it takes nanoseconds for a row, unless its result is of varying size."""
-        self.has_heavy_kernels |= not (is_light and pa.types.is_primitive(result))
+        self.has_heavy_kernels |= not (checks_sizes or (is_light and pa.types.is_primitive(result)))
         name = self._known_kernels.get(key)
         if name is None:
             name = f"k{len(self.kernels) + 1}"
-            self.kernels.append(as_udf(name, make(), arguments, result, self.notes, is_volatile=is_volatile))
+            self.kernels.append(
+                as_udf(name, make(), arguments, result, self.notes, is_volatile=is_volatile, checks_sizes=checks_sizes)
+            )
             self._known_kernels[key] = name
         return name
 
@@ -283,11 +296,13 @@ def _constant(expression: Expression, text: Text) -> str | None:
     """The value of an expression without columns; None leaves an error to the rows it concerns."""
     try:
         value = value_of(expression, NO_COLUMNS, text.context)
+    except CircuitBreaking:
+        raise
     except CrateError:
         return None
-    text.constant_bytes += weight(value)
-    if text.constant_bytes > limits.RESULT_ROW_BYTES_MAX:
-        raise CircuitBreaking(f"Constants take more than the limit of {limits.RESULT_ROW_BYTES_MAX} bytes")
+    text.constant_bytes += value_bytes(value)
+    if text.constant_bytes > row_bytes_max():
+        raise CircuitBreaking(f"Constants take more than the limit of {row_bytes_max()} bytes")
     return literal(value, expression.type, text)
 
 
@@ -301,6 +316,7 @@ def literal(value: Any, data_type: DataType, text: Text) -> str:
         return f"CAST({value} AS BIGINT)"
     if data_type.kind == "integer":
         return f"CAST({value} AS INT)"
+    text.literal_bytes += value_bytes(value)
     if data_type.kind == "array" and len(value) > ITEMS_INLINE_MAX:
         key = ("array", id(value))
         text.kept.append(value)
@@ -370,7 +386,10 @@ def _call(expression: Call, text: Text) -> str:
     is_truncation = expression.function == "date_trunc" and len(types) == 2
     is_truncation = is_truncation and text.repetition.allow(expression.arguments[1], 3)
     given = expression.arguments if template is None else _comparison_operands(expression)
-    arguments = [render(argument, text) for argument in given]
+    if is_copying(expression):
+        arguments = _copied_arguments(expression, text)
+    else:
+        arguments = [render(argument, text) for argument in given]
     if expression.function in _EQUALITIES:
         are_constant = [not has_columns(argument) for argument in expression.arguments]
         if any(are_constant):
@@ -536,13 +555,13 @@ def _null_safe(expression: Call, arguments: Sequence[str], template: str) -> str
 
 
 def _is_good_pattern(expression: Call, text: Text) -> bool:
-    """Whether the pattern is known and well-formed; the engine's LIKE takes any pattern."""
+    """Whether the pattern is known, well-formed and short; the engine's LIKE does not check its form."""
     if has_columns(expression.arguments[1]):
         return False
     pattern = value_of(expression.arguments[1], NO_COLUMNS, text.context)
     if pattern is not None:
         like_pattern(pattern, "\\", ignores_case=False)
-    return True
+    return pattern is None or len(pattern) <= _ENGINE_LIKE_CHARS_MAX
 
 
 _UNITS_OF_THE_CLOCK: Final = frozenset({"second", "minute", "hour", "day"})
@@ -589,9 +608,37 @@ def _first_replaced(expression: Call, text: Text) -> str | None:
             return None
     except re.error:
         return None
-    native = f"regexp_replace({{0}}, {{1}}, {literal(new.replace('$1', '${1}'), TEXT, text)})"
+    texts = check_copy("{0}", expression.function, TextCopy(1, len(new)), text)
+    native = f"regexp_replace({texts}, {{1}}, {literal(new.replace('$1', '${1}'), TEXT, text)})"
     ours = _kernel_call(expression.function, (TEXT,) * 3, TEXT, ["{args}"], text)
     return f"CASE WHEN contains({{0}}, chr(10)) THEN {ours} ELSE {arrow_cast(native, TEXT)} END"
+
+
+def _copied_arguments(call: Call, text: Text) -> list[str]:
+    """Render the arguments of a function that the engine computes by copying texts, each with a check of its size."""
+    outer = text.text_copy
+    copy = outer or describe_copy(call, lambda constant: _constant_bytes(constant, text))
+    rendered = []
+    for argument in call.arguments:
+        text.text_copy = copy if is_copying(argument) else None
+        sql = render(argument, text)
+        rendered.append(check_copy(sql, call.function, copy, text) if has_unknown_size(argument) else sql)
+    text.text_copy = outer
+    return rendered
+
+
+def check_copy(sql: str, function: str, copy: TextCopy, text: Text) -> str:
+    """Wrap a text operand in the kernel that refuses a batch which is too large for the engine to copy."""
+    check = make_operand_check(function, operands=copy.operands, constant_bytes=copy.constant_bytes)
+    texts = arrow_type(TEXT)
+    return f"{text.kernel((function, copy), lambda: check, [texts], texts, checks_sizes=True)}({sql})"
+
+
+def _constant_bytes(constant: Expression, text: Text) -> int:
+    try:
+        return value_bytes(value_of(constant, NO_COLUMNS, text.context))
+    except CrateError:
+        return 0  # Rendering it raises the error, or leaves it to the rows.
 
 
 def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, arguments: list[str], text: Text) -> str:
@@ -656,6 +703,15 @@ def set_call(expression: Expression, text: Text) -> str:
     kernel = text.kernel(("set", name, types, result, count), make, inputs, arrow_type(result))
     arguments = ", ".join(render(argument, text) for argument in expression.arguments)
     return f"{kernel}({arguments or _ROW_COUNTER})"
+
+
+def check_unnested(column: OutputColumn, sets: Sequence[Item], text: Text) -> str:
+    """Render a column that passes the set-returning calls ``s<id>``; an array gets the check of its copies' size."""
+    if column.type.kind != "array":
+        return f"c{column.id}"
+    types = arrow_types([column.type, *(array_of(item.expression.type) for item in sets)])
+    name = text.kernel(("unnested", *types), lambda: check_repeated_lists, types, types[0], checks_sizes=True)
+    return f"{name}(c{column.id}, {', '.join(f's{item.id}' for item in sets)}) AS c{column.id}"
 
 
 def _in_list(expression: InList, text: Text) -> str:

@@ -87,17 +87,6 @@ def weighed(values: Iterable[Any], data_type: DataType) -> list[Any]:
     return found
 
 
-def weight(value: Any) -> int:
-    """About the bytes a value takes."""
-    if isinstance(value, str):
-        return len(value)
-    if isinstance(value, list):
-        return 16 * len(value) + sum(map(weight, value))
-    if isinstance(value, dict):
-        return 16 * len(value) + sum(map(weight, value.values()))
-    return 0
-
-
 def encoded(values: list[Any], data_type: DataType, *, at_rest: bool = False) -> Any:
     """SQL values as an Arrow array of the type, in flight or at rest; numerics are rounded to the digits it holds."""
     held = [_held(value, data_type) for value in values] if _has_numeric(data_type) else values

@@ -6,10 +6,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from cratepy import limits
-from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles
+from cratepy.execution.batches import batch_bytes, widest_row_bytes
+from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.sessions import SessionKind, Way
 from cratepy.execution.engine.trees import nodes
-from cratepy.model.relations import Aggregation, Apply, Join, ProjectSet, Relation, SetOperation
+from cratepy.functions.growth import has_variable_size
+from cratepy.model.relations import Aggregation, Apply, Join, ProjectSet, Relation, SetOperation, WindowCalculation
 
 #: Inputs with fewer rows than this run in one partition: starting threads costs more.
 ONE_PARTITION_ROWS_MAX: Final = 16_384
@@ -67,6 +69,26 @@ def session_kind(
         scanners=scanners,
         deals_batches=not is_parallel or any(map(_makes_rows, operators)) or not all(map(_is_batches, inputs)),
     )
+
+
+def repeated_row_bytes(relation: Relation, inputs: Sequence[EngineInput]) -> int:
+    """Estimate the bytes of the widest rows of the inputs together, if an operator may repeat a row; else 0."""
+    if not any(isinstance(node, Join | ProjectSet | WindowCalculation) for node in nodes(relation)):
+        return 0
+    return sum(_row_bytes(given) for given in inputs if isinstance(given, FragmentInput))
+
+
+def _row_bytes(given: FragmentInput) -> int:
+    """The widest row of a small input, and an average row of a large one."""
+    if not any(has_variable_size(column.type) for column in given.columns):
+        return 0
+    rows = given.row_count
+    batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+    if rows <= limits.EAGER_SCAN_ROWS_MAX:
+        held = max(map(widest_row_bytes, batches), default=0)
+    else:
+        held = batch_bytes(batches[0]) // batches[0].num_rows if batches else 0
+    return max(held, unread_bytes(given) // max(rows, 1))
 
 
 def has_join(relation: Relation) -> bool:

@@ -28,6 +28,7 @@ from cratepy.errors import BadRequest
 from cratepy.execution.engine.aggregation import aggregate, window
 from cratepy.execution.engine.expressions import (
     Text,
+    check_unnested,
     conditions_text,
     joined,
     opaque,
@@ -387,7 +388,15 @@ class Renderer:
     def _project_set(self, relation: ProjectSet) -> _Select:
         source = self._nested(self._unordered(self._select(relation.child)))
         passed = [f"c{column.id}" for column in output_columns(relation.child)]
-        sets = [f"unnest({set_call(item.expression, self._text)}) AS c{item.id}" for item in relation.items]
+        arrays = {item.id: set_call(item.expression, self._text) for item in relation.items}
+        if any(column.type.kind == "array" for column in output_columns(relation.child)):
+            # Unnest copies an array for each row that it makes. The engine drops the check of a column that is unused.
+            made = [f"{array} AS s{number}" for number, array in arrays.items()]
+            arrays = {number: f"s{number}" for number in arrays}
+            checked = [check_unnested(column, relation.items, self._text) for column in output_columns(relation.child)]
+            source = f"(SELECT {', '.join(passed + made)} FROM {source}) AS {self._alias()}"
+            source = f"(SELECT {', '.join([*checked, *arrays.values()])} FROM {source}) AS {self._alias()}"
+        sets = [f"unnest({array}) AS c{number}" for number, array in arrays.items()]
         sql = f"SELECT {', '.join(passed + sets)} FROM {source}"
         return self._table(f"({sql}) AS {self._alias()}", output_columns(relation))
 

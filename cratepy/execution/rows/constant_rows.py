@@ -9,6 +9,7 @@ from typing import Any
 
 from cratepy.execution.engine.constants import constant_values
 from cratepy.execution.rows.executor import as_given_back, is_plain
+from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.expressions import Cast, Expression, Literal, Parameter
 from cratepy.model.plan import Plan, QueryPlan, StatementContext
@@ -36,7 +37,10 @@ def constant_row(relation: Relation, context: StatementContext) -> tuple[Any, ..
     if not is_open(AccessPath.CONSTANT_ROWS, context.settings):
         return None
     expressions = [item.expression for item in relation.items]
-    row = constant_values(expressions, context)
+    try:
+        row = call_on_event_loop(constant_values, expressions, context)
+    except TooLargeForEventLoop:
+        return None
     return tuple(
         [
             value if is_plain(value, expression.type.kind) else as_given_back([value], expression.type)[0]

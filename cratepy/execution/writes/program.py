@@ -39,6 +39,7 @@ from cratepy.execution.writes.steps import (
 )
 from cratepy.execution.writes.values import ByRow, by_row, convert_raw, exact_types
 from cratepy.functions.evaluate import value_of
+from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.expressions import Expression, Literal, Parameter
 from cratepy.model.names import RelationName
 from cratepy.model.plan import InsertPlan, StatementContext, UpdatePlan
@@ -52,6 +53,7 @@ from cratepy.storage.plain_rows import PlainRow
 
 #: What the steps of one row raise if it has to go in columns.
 _NOT_BY_ROW: Final = (
+    TooLargeForEventLoop,
     CrateError,
     ValueError,
     OverflowError,
@@ -176,7 +178,7 @@ class RowChange:
                 if isinstance(expression, Parameter):
                     value = _given(context.parameters[expression.index], expression.type)
                 else:
-                    value = value_of(expression, named, context)
+                    value = call_on_event_loop(value_of, expression, named, context)
                 row[place] = None if value is None else fit(value)
             for step in self.steps:
                 step(row, context)
@@ -219,7 +221,7 @@ class RowInsert:
                 if value is not None:
                     row[place] = fit(value if type(value) in exact else convert_raw(value, data_type))
             if self.computed:
-                values = constant_values([expression for _, expression, _ in self.computed], context)
+                values = call_on_event_loop(constant_values, [one for _, one, _ in self.computed], context)
                 for (place, _, fit), value in zip(self.computed, values, strict=True):
                     row[place] = None if value is None else fit(value)
             for step in self.steps:

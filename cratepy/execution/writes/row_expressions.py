@@ -5,6 +5,7 @@ If a batch fails it is halved until the bad rows stand alone: the error belongs 
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar, TypeVarTuple
 
@@ -16,6 +17,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.substitution import mapped
 from cratepy.functions.evaluate import subexpressions
 from cratepy.functions.registry import resolve
+from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.arrow import arrow_type
 from cratepy.model.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan import StatementContext
@@ -28,9 +30,13 @@ _Arguments = TypeVarTuple("_Arguments")
 async def computed(
     context: StatementContext, compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments
 ) -> _Result:
-    """At once; but on a thread if the statement calls users' functions, which may take seconds for one row."""
+    """Call ``compute`` on the event loop, or on a thread if it calls users' functions or meets large values.
+
+    It is called a second time in the last case, so repeating it has to be harmless.
+    """
     if not context.calls_user_functions:
-        return compute(*arguments)
+        with contextlib.suppress(TooLargeForEventLoop):
+            return call_on_event_loop(compute, *arguments)
     return await trio.to_thread.run_sync(compute, *arguments, abandon_on_cancel=True)
 
 

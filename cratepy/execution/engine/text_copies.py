@@ -1,0 +1,58 @@
+"""Finds the operands whose size has to be checked before the engine's own text functions copy them.
+
+``a || lower(b) || 'x'`` is one expression of copying functions with the operands ``a`` and ``b``. Only the operands get
+a check, not each level: the engine needs time exponential in the depth of nested functions to plan them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from cratepy.functions.evaluate import has_columns, is_volatile
+from cratepy.functions.growth import COPYING_IN_ENGINE, has_variable_size
+from cratepy.model.expressions import Call, Cast, Expression
+from cratepy.records import dataclass
+
+#: A number or a time as text.
+_SHORT_TEXT_BYTES = 32
+
+
+@dataclass(frozen=True, slots=True)
+class TextCopy:
+    """Describes an expression of copying functions: its operands of unknown size, and its known bytes for each row."""
+
+    operands: int
+    constant_bytes: int
+
+
+def is_copying(expression: Expression) -> bool:
+    """Return True if the expression is a call that copies texts, and that is computed for each row."""
+    is_call = isinstance(expression, Call) and expression.function in COPYING_IN_ENGINE
+    return is_call and expression.type.kind == "text" and not _is_constant(expression)
+
+
+def has_unknown_size(argument: Expression) -> bool:
+    """Return True if an argument of a copying function needs the check."""
+    is_number = isinstance(argument, Cast) and not has_variable_size(argument.argument.type)
+    if is_number and argument.type.length is None:
+        return False
+    return has_variable_size(argument.type) and not _is_constant(argument) and not is_copying(argument)
+
+
+def describe_copy(call: Call, constant_bytes: Callable[[Expression], int]) -> TextCopy:
+    """Count the operands of a copying call and of those nested in it; ``constant_bytes`` measures a constant."""
+    operands = known = 0
+    waiting: list[Expression] = [call]
+    while waiting:
+        part = waiting.pop()
+        if isinstance(part, Call) and is_copying(part):
+            waiting.extend(part.arguments)
+        elif has_unknown_size(part):
+            operands += 1
+        else:
+            known += constant_bytes(part) if _is_constant(part) else _SHORT_TEXT_BYTES
+    return TextCopy(operands, known)
+
+
+def _is_constant(expression: Expression) -> bool:
+    return not has_columns(expression) and not is_volatile(expression)

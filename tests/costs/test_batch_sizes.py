@@ -1,0 +1,200 @@
+"""The engine keeps to the memory of the node, whether a kernel, its own SQL or an operator enlarges a batch.
+
+The memory of the engine cannot be traced from Python. These tests look at the bytes of the batches that it gives, and
+at refusals of fragments that would succeed without the checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pytest
+import trio
+
+from cratepy import limits
+from cratepy.errors import CircuitBreaking, CrateError
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.inputs import FragmentInput, rows_input
+from cratepy.execution.engine.kernels import Notes
+from cratepy.execution.engine.partitioning import take
+from cratepy.functions.growth import has_variable_size
+from cratepy.functions.registry import SCALARS
+from cratepy.functions.result_sizes import batch_bytes_max
+from cratepy.model.expressions import Call, Column, Expression, SortKey, Window
+from cratepy.model.relations import (
+    Aggregation,
+    ExchangeInput,
+    Join,
+    Limit,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    Relation,
+    TableFunction,
+    Values,
+    WindowCalculation,
+)
+from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, INTERVAL, TEXT, TIMESTAMP, array_of
+from tests.costs.allocations import small_node
+from tests.costs.test_function_sizes import calls_of
+from tests.execution.engine.tables import CONTEXT, aggregate, call, item, lit
+
+ROWS = 200
+TEXT_BYTES = 10_000
+COLUMNS = (OutputColumn(1, "s", TEXT), OutputColumn(2, "n", INTEGER))
+S, N = Column(1, "s", TEXT), Column(2, "n", INTEGER)
+LEAF = ExchangeInput(0, COLUMNS)
+ONE_ROW = Values(rows=((),), columns=())
+ENDLESS = (lit(1, BIGINT), lit(9_000_000_000_000, BIGINT))
+
+
+@pytest.fixture(scope="module")
+def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
+    made = Engine(memory_bytes=64 * limits.MIB, spill_path=tmp_path_factory.mktemp("spill"), partitions=1)
+    yield made
+    made.close()
+
+
+@pytest.fixture(autouse=True)
+def _small_node() -> Iterator[None]:
+    with small_node(8 * limits.MIB):  # A batch may have 1 MiB.
+        yield
+
+
+def shared_texts(rows: int = ROWS) -> FragmentInput:
+    """All rows refer to the same text, as they do after a join."""
+    texts = take(pa.array(["a" * TEXT_BYTES], pa.string_view()), np.zeros(rows, np.int64))
+    return FragmentInput(COLUMNS, [[pa.record_batch([texts, pa.array(range(rows), pa.int32())], ["c1", "c2"])]])
+
+
+def numbers(rows: int) -> FragmentInput:
+    return rows_input(COLUMNS, [("ab", number) for number in range(rows)])
+
+
+def run(engine: Engine, relation: Relation, *inputs: FragmentInput) -> list[pa.RecordBatch]:
+    return trio.run(engine.run_small, relation, inputs, CONTEXT)
+
+
+def rows_of(engine: Engine, relation: Relation, *inputs: FragmentInput) -> list[tuple[Any, ...]]:
+    return [tuple(row.values()) for batch in run(engine, relation, *inputs) for row in batch.to_pylist()]
+
+
+def assert_small_batches(batches: list[pa.RecordBatch], rows: int = ROWS) -> None:
+    assert sum(batch.num_rows for batch in batches) == rows
+    assert max(batch.get_total_buffer_size() for batch in batches) <= 1.5 * batch_bytes_max()
+
+
+def vectorized_calls() -> Iterator[Call]:
+    """Yield a call of each function with engine SQL or a kernel that makes a text or an array of a text."""
+    for declaration in SCALARS:
+        for types, result in calls_of(declaration) if declaration.sql or declaration.arrow else ():
+            if types[0] == TEXT and set(types) <= {TEXT, INTEGER} and has_variable_size(result):
+                rest = [lit("b", TEXT) if data_type == TEXT else lit(TEXT_BYTES) for data_type in types[1:3]]
+                rest[-1:] = [lit(1)] if declaration.name in ("substring", "split_part") else rest[-1:]
+                yield Call(declaration.name, (S, *rest), result)
+                break
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [*vectorized_calls(), call("split_part", S, lit("b", TEXT), lit(1), result=TEXT)],
+    ids=lambda expression: expression.function,
+)
+def test_a_function_copies_shared_texts_in_short_batches(engine: Engine, expression: Call) -> None:
+    assert_small_batches(run(engine, Project(LEAF, (item(3, expression),)), shared_texts()))
+
+
+def test_a_large_constant_makes_the_batches_short(engine: Engine) -> None:
+    joined = call("op_||", S, lit("x" * TEXT_BYTES, TEXT), result=TEXT)
+    chosen = call("if", call("op_>", N, lit(0)), lit([1] * 5_000, array_of(INTEGER)), result=array_of(INTEGER))
+    for expression in (joined, chosen):
+        assert_small_batches(run(engine, Project(LEAF, (item(3, expression),)), numbers(ROWS)))
+
+
+def test_doubling_a_text_in_the_engine_ends_at_the_limit(engine: Engine) -> None:
+    relation: Relation = LEAF
+    text = S
+    for number in range(10, 32):
+        relation = Project(relation, (item(number, call("op_||", text, text, result=TEXT)),))
+        text = Column(number, "s", TEXT)
+    with pytest.raises(CircuitBreaking, match=r"The result of op_\|\| would take"):
+        run(engine, relation, numbers(1))
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        aggregate("string_agg", S, lit("x" * TEXT_BYTES, TEXT), result=TEXT),
+        aggregate("string_agg", lit("x" * 600_000, TEXT), lit("x" * TEXT_BYTES, TEXT), result=TEXT),
+    ],
+)
+def test_the_separators_of_string_agg_are_counted(engine: Engine, expression: Expression) -> None:
+    with pytest.raises(CircuitBreaking):
+        run(engine, Aggregation(LEAF, (), (item(3, expression),)), numbers(ROWS))
+
+
+@pytest.mark.parametrize(("function", "result"), [("array_agg", array_of(INTEGER)), ("median", DOUBLE)])
+def test_a_window_may_not_gather_all_rows_for_each_row(engine: Engine, function: str, result: Any) -> None:
+    relation = WindowCalculation(LEAF, (item(3, Window(function, (N,), result)),))
+    assert len(rows_of(engine, relation, numbers(100))) == 100
+    with pytest.raises(CircuitBreaking):
+        run(engine, relation, numbers(2_500))
+
+
+def test_a_growing_window_is_gathered_in_short_batches(engine: Engine) -> None:
+    growing = Window("array_agg", (N,), array_of(INTEGER), order_by=(SortKey(N),))
+    assert_small_batches(run(engine, WindowCalculation(LEAF, (item(3, growing),)), numbers(1_000)), 1_000)
+
+
+def test_unnest_may_not_repeat_a_long_array_for_each_of_its_elements(engine: Engine) -> None:
+    columns, array = (OutputColumn(1, "a", array_of(BIGINT)),), Column(1, "a", array_of(BIGINT))
+    given = rows_input(columns, [(list(range(2_000)),)])
+    unnested = ProjectSet(ExchangeInput(0, columns), (item(2, call("unnest", array, result=BIGINT)),))
+    assert len(rows_of(engine, Project(unnested, (item(3, Column(2, "x", BIGINT)),)), given)) == 2_000
+    with pytest.raises(CircuitBreaking):
+        run(engine, unnested, given)
+
+
+def test_a_join_repeats_a_long_array_in_short_batches(engine: Engine) -> None:
+    columns = (OutputColumn(5, "a", array_of(BIGINT)),)
+    joined = Join(kind="cross", left=ExchangeInput(1, columns), right=LEAF, condition=None)
+    assert_small_batches(run(engine, joined, rows_input(columns, [(list(range(2_000)),)]), numbers(ROWS)))
+
+
+def test_a_series_in_the_select_list_ends_with_its_limit(engine: Engine) -> None:
+    series = item(3, call("generate_series", *ENDLESS, result=BIGINT))
+    assert rows_of(engine, Limit(child=ProjectSet(ONE_ROW, (series,)), count=lit(2), offset=lit(1))) == [(2,), (3,)]
+    beside_rows = Project(ProjectSet(LEAF, (series,)), (item(4, Column(3, "x", BIGINT)),))
+    assert rows_of(engine, Limit(child=beside_rows, count=lit(2)), numbers(3)) == [(1,), (2,)]
+
+
+def test_a_series_in_the_select_list_is_streamed_if_it_is_too_long_for_an_array(engine: Engine) -> None:
+    series = item(3, call("generate_series", lit(1, BIGINT), lit(5_000_001, BIGINT), result=BIGINT))
+    counted = Aggregation(ProjectSet(ONE_ROW, (series,)), (), (item(4, aggregate("count")),))
+    assert rows_of(engine, counted) == [(5_000_001,)]
+
+
+def test_a_series_of_timestamps_ends_with_its_limit(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cratepy.execution.engine.inputs.TABLE_FUNCTION_ROWS_MAX", 10_000)
+    arguments = (lit(0, TIMESTAMP), lit(10**12, TIMESTAMP), lit([0, 0, 1], INTERVAL))
+    series = TableFunction(function="generate_series", arguments=arguments, columns=(OutputColumn(1, "t", TIMESTAMP),))
+    assert len(rows_of(engine, Limit(child=series, count=lit(3)))) == 3
+
+
+def test_the_engine_does_not_sleep_again_after_the_statement_has(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waits: list[float] = []
+    monkeypatch.setattr(Notes, "wait", lambda _notes, seconds: waits.append(seconds))
+    assert rows_of(engine, Project(ONE_ROW, (item(3, call("pg_sleep", lit(3.0, DOUBLE))),))) == [(None,)]
+    assert not waits
+    with pytest.raises(CrateError, match="negative"):
+        run(engine, Project(ONE_ROW, (item(3, call("pg_sleep", lit(-1.0, DOUBLE))),)))
+
+
+def test_a_long_pattern_of_like_is_not_given_to_the_engine(engine: Engine) -> None:
+    tested = call("op_like", S, lit("_" * 12_000, TEXT), result=BOOLEAN)
+    assert rows_of(engine, Project(LEAF, (item(3, tested),)), numbers(1)) == [(False,)]

@@ -1,0 +1,228 @@
+"""No function of the registry, and no cast, can exceed the memory of a node with small arguments.
+
+The tests walk the registry, so a new function is covered without a change here. The node has 2 MiB and the arguments
+have some 20 kB: whatever multiplies its arguments, or takes a hundred bytes for each of theirs, has to be predicted in
+``cratepy.functions.growth``. The short form draws a few calls of each function, the long form (``make costs``) many.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from cratepy import limits
+from cratepy.errors import CircuitBreaking, FunctionUnknown
+from cratepy.functions import growth
+from cratepy.functions.casts import convert, tried
+from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.functions.growth import has_variable_size, value_bytes
+from cratepy.functions.registry import SCALARS, can_cast, declaration_of, resolve
+from cratepy.functions.result_sizes import value_bytes_max
+from cratepy.functions.signatures import Declaration
+from cratepy.model.expressions import Call, Cast, Literal
+from cratepy.model.types import INTEGER, JSONB, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
+from tests.costs.allocations import measure, small_node
+from tests.execution.engine.tables import CONTEXT
+
+MEMORY_BYTES = 2 * limits.MIB
+SIZE = 20_000
+#: Calls of Python and C functions that a function may make for each byte of its arguments.
+STEPS_PER_BYTE_MAX = 40
+DOCUMENTS = ["[" + "[]," * (SIZE // 3) + "1]", "[" * 150 + "1," * (SIZE // 2) + "1" + "]" * 150, f'"{"a" * SIZE}"']
+TEXTS = [
+    *(piece * (SIZE // len(piece)) for piece in ("a", "a.", "'\\", "%1$s", "%9999s", "YYYY", "%Y", "a=b&", "\\001")),
+    *("a", ".", "escape", "g"),
+]
+#: Values by kind. A kind that is missing here has values of a fixed size.
+VALUES: dict[str, list[Any]] = {
+    "text": TEXTS,
+    "character": ["a" * SIZE],
+    "integer": [1, 50_000, 1_000_000, 2**31 - 1],
+    "bigint": [1, 2**63 - 1],
+    "numeric": ["2", "9" * 4_000, "1" + "0" * SIZE, "0." + "1" * 4_000],
+    "json": DOCUMENTS,
+    "jsonb": DOCUMENTS,
+    "object": [{str(number): number for number in range(SIZE // 10)}, {"a": '"' * SIZE}],
+    "bytea": ["\\x" + "00" * (SIZE // 2)],
+    "bit": ["1" * SIZE],
+    "boolean": [True],
+    "double precision": [1e300],
+    "interval": [[1, 1, 1]],
+    "timestamp with time zone": [0],
+    "timestamp without time zone": [0],
+    "date": [0],
+}
+#: Only the planner calls these, with pairs or with the attributes of a composite type. They hold what they are given.
+PLANNED = frozenset({"_row", "_json_of_pairs", "_jsonb_of_pairs"})
+#: A call of each predicted function that would make megabytes; drawing might miss them.
+ENLARGING: dict[str, tuple[Any, ...]] = {
+    "repeat": ("a" * SIZE, 500),
+    "replace": ("a" * SIZE, "a", "b" * 500),
+    "lpad": ("a", 50_000, "語"),
+    "rpad": ("a", 50_000, "語"),
+    "_filled_up": ("a", 10_000_000),
+    "concat_ws": ("a" * SIZE, *["b"] * 500),
+    "array_to_string": (list(range(500)), "a" * SIZE),
+    "string_to_array": ("a," * SIZE * 5, ","),
+    "format": ("%1$s" * 500, "a" * SIZE),
+    "array_set": ([1], 1_000_000, 1),
+    "jsonb_pretty": ("[" * 150 + "1," * 1_500 + "1" + "]" * 150,),
+    "regexp_replace": ("a" * 500, "a", "b" * SIZE, "g"),
+    "concat": ("a" * SIZE,) * 500,
+    "_array": ("a" * SIZE,) * 500,
+    "json_build_array": ("a" * SIZE,) * 500,
+}
+
+
+@pytest.fixture(autouse=True)
+def _small_node() -> Iterator[None]:
+    with small_node(MEMORY_BYTES):
+        yield
+
+
+def values_of(data_type: DataType) -> list[Any]:
+    if data_type.element is None:
+        return VALUES.get(data_type.kind, [])
+    small = min(values_of(data_type.element), key=value_bytes, default=None)
+    many = [small] * (SIZE // (16 + value_bytes(small)) + 1)
+    return [many, [None] * (SIZE // 16), *([value] for value in values_of(data_type.element)[:3])]
+
+
+def substitute(parameter: DataType, variable: DataType) -> DataType:
+    if parameter.element is not None:
+        return array_of(substitute(parameter.element, variable))
+    return variable if parameter.kind.startswith("$") else parameter
+
+
+def calls_of(declaration: Declaration) -> Iterator[tuple[tuple[DataType, ...], DataType]]:
+    """Yield the argument types and the result type of each overload that takes or gives a value of variable size."""
+    seen = set()
+    for signature, variable in itertools.product(declaration.signatures, (TEXT, INTEGER, OBJECT)):
+        parameters = signature.parameters + signature.parameters[len(signature.parameters) - signature.variadic :] * 9
+        try:
+            found = resolve(declaration.name, [substitute(parameter, variable) for parameter in parameters])
+        except FunctionUnknown:
+            continue  # It takes an enum or a composite type only.
+        types = found.argument_types
+        if (
+            types not in seen
+            and all(map(values_of, types))
+            and any(map(has_variable_size, (*types, found.result_type)))
+        ):
+            seen.add(types)
+            yield types, found.result_type
+
+
+def count_steps(compute: Callable[[], Any]) -> int:
+    steps = itertools.count()
+    sys.setprofile(lambda _frame, event, _argument: event.endswith("call") and next(steps))
+    try:
+        measure(compute)
+    finally:
+        sys.setprofile(None)
+    return next(steps)
+
+
+def check_costs(expression: Call | Cast, values: tuple[Any, ...], *, counts_steps: bool) -> None:
+    outcome = measure(lambda: value_of(expression, NO_COLUMNS, CONTEXT))
+    shown = (getattr(expression, "function", expression.type.name), [repr(value)[:20] for value in values[:4]])
+    sizes = [value_bytes(value) for value in values]
+    assert outcome.peak_bytes <= MEMORY_BYTES, shown
+    assert value_bytes(outcome.result) <= max(value_bytes_max(), *sizes, 0), shown
+    if counts_steps:
+        steps = count_steps(lambda: value_of(expression, NO_COLUMNS, CONTEXT))
+        assert steps <= STEPS_PER_BYTE_MAX * (sum(sizes) + SIZE), shown
+
+
+def is_long(request: pytest.FixtureRequest) -> bool:
+    return bool(request.config.getoption("--long", default=False))
+
+
+@pytest.mark.parametrize(
+    "declaration",
+    [one for one in SCALARS if one.is_deterministic and one.name not in PLANNED and any(calls_of(one))],
+    ids=lambda one: one.name,
+)
+def test_a_function_keeps_to_the_memory_of_the_node(declaration: Declaration, request: pytest.FixtureRequest) -> None:
+    chance, overloads = random.Random(declaration.name), list(calls_of(declaration))
+    for number in range(150 if is_long(request) else 2):
+        types, result = chance.choice(overloads)
+        values = tuple(chance.choice(values_of(data_type)) for data_type in types)
+        call = Call(declaration.name, tuple(map(Literal, values, types)), result)
+        check_costs(call, values, counts_steps=number % 10 == 9 or (number == 0 and declaration.name in growth.WORK))
+
+
+@pytest.mark.parametrize("name", sorted({*ENLARGING, *growth.PREDICTIONS}))
+def test_a_result_that_is_too_large_is_refused_before_it_is_allocated(name: str) -> None:
+    values = ENLARGING[name]
+    kinds = {str: JSONB if name == "jsonb_pretty" else TEXT, int: INTEGER, list: array_of(INTEGER)}
+    found = resolve(name, [kinds[type(value)] for value in values])
+    call = Call(name, tuple(map(Literal, values, found.argument_types)), found.result_type)
+    outcome = measure(lambda: value_of(call, NO_COLUMNS, CONTEXT))
+    assert isinstance(outcome.error, CircuitBreaking)
+    assert outcome.peak_bytes < 2 * value_bytes_max()
+
+
+def test_the_tables_of_growth_name_functions_of_the_registry() -> None:
+    for name in (*growth.PREDICTIONS, *growth.WORK, *growth.SELECTING, *growth.COPYING_IN_ENGINE):
+        assert declaration_of(name).name == name
+
+
+def cast_targets() -> list[DataType]:
+    plain = sorted(set(TYPE_NAMES.values()), key=lambda data_type: (data_type.name, str(data_type.policy)))
+    padded = [DataType(kind, length=length) for kind in ("character", "bit") for length in (SIZE, 50_000_000)]
+    return [*plain, *padded, *map(array_of, (*padded, TEXT, INTEGER, OBJECT))]
+
+
+@pytest.mark.parametrize("target", cast_targets(), ids=lambda target: target.name)
+def test_a_cast_keeps_to_the_memory_of_the_node(target: DataType) -> None:
+    texts = [
+        "1",
+        "1" * SIZE,
+        "{" + "1," * SIZE + "1}",
+        "[" + "[]," * SIZE * 2 + "1]",
+        '{"a":[' + "{}," * SIZE * 2 + "1]}",
+    ]
+    for source, values in ((TEXT, texts), (array_of(TEXT), [["1"] * 500])):
+        for value in values if can_cast(source, target, explicit=True) else ():
+            check_costs(Cast(Literal(value, source), target), (value,), counts_steps=False)
+
+
+def test_try_cast_does_not_turn_a_refusal_into_null() -> None:
+    too_long = DataType("character", length=50_000_000)
+    with pytest.raises(CircuitBreaking):
+        tried("1", TEXT, too_long)
+    with pytest.raises(CircuitBreaking):
+        value_of(Cast(Cast(Literal("1", TEXT), too_long), TEXT, is_try=True), NO_COLUMNS, CONTEXT)
+
+
+@pytest.mark.parametrize("name", ["op_||", "quote_literal", "to_json", "_array"])
+def test_repeated_doubling_ends_at_the_limit_of_a_value(name: str) -> None:
+    def double() -> None:
+        value, data_type = "'\"", TEXT
+        for _ in range(22):
+            count = 2 if name in ("op_||", "_array") else 1
+            result = resolve(name, [data_type] * count).result_type
+            value = value_of(Call(name, (Literal(value, data_type),) * count, result), NO_COLUMNS, CONTEXT)
+            data_type = result if name == "_array" else TEXT
+
+    outcome = measure(double)
+    assert isinstance(outcome.error, CircuitBreaking)
+    assert outcome.peak_bytes <= MEMORY_BYTES
+
+
+def test_many_large_values_together_keep_to_the_memory_of_the_node() -> None:
+    padded = DataType("character", length=100_000)
+    outcome = measure(lambda: [convert(str(number), TEXT, padded) for number in range(100)])
+    assert "memory.limit" in str(outcome.error)
+    assert outcome.peak_bytes <= MEMORY_BYTES
+
+
+def test_a_value_above_the_limit_can_still_be_processed() -> None:
+    stored = "A" * 2 * value_bytes_max()
+    assert value_of(Call("lower", (Literal(stored, TEXT),), TEXT), NO_COLUMNS, CONTEXT) == stored.lower()
