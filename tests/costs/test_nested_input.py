@@ -7,6 +7,7 @@ import json
 import pytest
 
 from cratepy.errors import CrateError, StatementTooComplex
+from cratepy.execution.distributed.phases import client_error
 from cratepy.execution.engine.failures import translated
 from cratepy.functions.casts import convert
 from cratepy.model.relations import OutputColumn
@@ -59,3 +60,4 @@ def test_a_nested_request_with_exact_numbers_is_refused() -> None:
 def test_an_exhausted_stack_is_reported_as_deep_nesting() -> None:
     from_engine = ValueError("Recursion level in ArrowSchema struct exceeded")
     assert isinstance(translated(from_engine, noted=None, job_id="j", memory_bytes=1), StatementTooComplex)
+    assert isinstance(client_error(RecursionError(), job_id="j", name_of=str), StatementTooComplex)

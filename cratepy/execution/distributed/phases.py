@@ -52,6 +52,7 @@ from cratepy.execution.external import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.running import run as run_operators
+from cratepy.functions.result_sizes import nested_too_deeply
 from cratepy.model.plan import Broadcast, HashPartition, Output, Phase
 from cratepy.model.relations import (
     Aggregation,
@@ -142,6 +143,8 @@ def client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], str
             return node_lost(name_of(cause.node_id))
         case StaleRouting():
             return unroutable_error(cause)
+        case RecursionError():
+            return nested_too_deeply("the statement")
         case _:
             logger.error("job %s failed by a bug", job_id, exc_info=raised)
             return InternalError(f"internal error, see the log of the node for job {job_id}")
