@@ -23,10 +23,10 @@ NUMBER_CHARS_MAX: Final = 1_000
 #: Times a name of WITH or of a view is replaced by its query: each may name others twice, and so on.
 QUERY_EXPANSIONS_MAX: Final = 500
 #: The steps that compiling a statement may take (``model.compile_budget``): so many for any statement, so many more for
-#: each character of its text and of its views, and never more than the maximum. A step takes one or two microseconds.
-COMPILE_BASE_STEPS: Final = 600_000
+#: each character of its text and of its views, and never more than the maximum. A step takes about three microseconds.
+COMPILE_BASE_STEPS: Final = 300_000
 COMPILE_STEPS_PER_CHAR: Final = 100
-COMPILE_STEPS_MAX: Final = 20_000_000
+COMPILE_STEPS_MAX: Final = 10_000_000
 #: A statement that needs more steps than this is compiled on a worker thread instead of the event loop.
 COMPILE_INLINE_STEPS_MAX: Final = 4_000
 #: Statements that a node compiles on worker threads at the same time. Further statements wait.
@@ -35,8 +35,26 @@ COMPILE_THREADS_MAX: Final = 8
 COPIED_NODES_MAX: Final = 256
 #: An operand of at most this many nodes is copied however often it is needed, as in a CASE with many branches.
 SMALL_OPERAND_NODES_MAX: Final = 8
-#: How often the engine's SQL may repeat one part of an expression.
-RENDERED_COPIES_MAX: Final = 16
+#: How often the engine's SQL may repeat a large part of an expression.
+RENDERED_COPIES_MAX: Final = 4
+#: Nesting of the engine's SQL. A parenthesis and a CASE count as one level, and a subquery as two.
+RENDERED_NESTING_MAX: Final = 500
+#: The operators that a fragment may have once its correlated subqueries are joins, each of which repeats its input:
+#: so many for any fragment, and so many more for each operator that it had before.
+DECORRELATED_OPERATORS_BASE: Final = 600
+DECORRELATED_OPERATORS_FACTOR: Final = 10
+#: What a part of a statement may grow to when it is translated from another dialect: so many characters for any
+#: statement, and so many more for each of its own.
+TRANSLATED_CHARS_BASE: Final = 8_192
+TRANSLATED_CHARS_FACTOR: Final = 16
+#: The syntax nodes that sqlglot's parser may build for each token, those of attempts that it gives up included.
+DIALECT_NODES_PER_TOKEN_MAX: Final = 100
+#: Brackets after the names of types, as in ``struct(struct(…))``, that may be nested in another dialect.
+DIALECT_TYPE_NESTING_MAX: Final = 8
+#: The nodes of an expression whose operands are copied for a node of an earlier version.
+UNBOUND_NODES_MAX: Final = 10_000
+#: The keys, at all levels, that an object constructor may take over from the types of its values.
+CONSTRUCTED_OBJECT_KEYS_MAX: Final = 5_000
 #: The optimizer does not merge expressions if the result would be nested deeper than this.
 MERGED_EXPRESSION_DEPTH_MAX: Final = 32
 #: Parameters of one statement: the PostgreSQL wire format counts them in 16 bits.

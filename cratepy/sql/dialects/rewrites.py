@@ -5,8 +5,12 @@ from __future__ import annotations
 from typing import Any, Final
 
 from sqlglot import exp, parse_one
+from sqlglot.errors import ErrorLevel
 
+from cratepy import limits
+from cratepy.errors import StatementTooComplex
 from cratepy.functions.registry import is_aggregate
+from cratepy.model.compile_budget import spend
 
 #: ``:name`` is the argument that sqlglot calls so. A call with further arguments is left as it is.
 _TEMPLATES: Final[dict[type, str]] = {
@@ -43,6 +47,8 @@ _NAMES: Final[dict[type, str]] = {
 #: sqlglot would take the origin of these calls for a unit. Under this name it does not know them and keeps it.
 _DATE_BIN: Final = "_kept_date_bin"
 KEPT_CALLS: Final = {"date_bin": _DATE_BIN, "time_bucket": _DATE_BIN}
+#: About the characters that a node adds to the SQL of its arguments.
+_NODE_CHARS: Final = 8
 #: Where LIKE does not mind capitals.
 _LIKE_IN_ANY_CASE: Final = ("mysql", "sqlite", "tsql")
 #: Where a cast to a whole number cuts the fraction off, as here; the others round.
@@ -61,11 +67,29 @@ _CUTTING_CASTS: Final = (
 _WHOLE_MATCHES: Final = ("snowflake",)
 
 
-def rewritten(tree: exp.Expr, dialect: str) -> exp.Expr:
-    """The tree, changed in place from its leaves up."""
+def rewritten(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr:
+    """Return the tree, changed in place from its leaves up. Raises StatementTooComplex if its SQL would grow too much.
+
+    Our templates and sqlglot's write some arguments several times, which is exponential if such calls are nested. The
+    size of each part is estimated from above, and a part that may be too large is written out and measured.
+    """
+    chars_max = limits.TRANSLATED_CHARS_BASE + limits.TRANSLATED_CHARS_FACTOR * source_chars
+    argument_chars: dict[int, list[int]] = {}
     for node in reversed(list(tree.walk())):
+        spend(4)
+        parent, sizes = node.parent, argument_chars.pop(id(node), [])
+        may_repeat = isinstance(node, exp.Func | exp.Predicate) and not isinstance(node, exp.And | exp.Or)
+        chars = _NODE_CHARS + sum(sizes) + (max(sizes) * len(sizes) if may_repeat and sizes else 0)
         if (new := _ours(node, dialect)) is not None:
             node.replace(new)
+        if may_repeat and chars > chars_max:
+            chars = len((new or node).sql("postgres", unsupported_level=ErrorLevel.IGNORE, comments=False))
+            spend(chars)
+            if chars > chars_max:
+                raise StatementTooComplex(
+                    f"Translated from {dialect}, the statement has more than {chars_max} characters"
+                )
+        argument_chars.setdefault(id(parent), []).append(chars)
     return tree
 
 

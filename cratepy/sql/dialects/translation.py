@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import itertools
 import re
+from collections.abc import Container
 from typing import Final
 
 from sqlglot import exp
@@ -14,7 +15,9 @@ from sqlglot.dialects.dialect import Dialect
 from sqlglot.errors import ErrorLevel, ParseError, SqlglotError, TokenError
 from sqlglot.tokens import Token, TokenType
 
+from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
+from cratepy.model.compile_budget import count_text
 from cratepy.sql.dialects.quoting import find_other_escape, find_pasted_keyword, find_unquoted
 from cratepy.sql.dialects.rewrites import KEPT_CALLS, rewritten
 from cratepy.sql.parse.parser import parse
@@ -29,6 +32,7 @@ _SHOWN_CHARS: Final = 100
 
 def translated(text: str, name: str) -> list[tuple[int, str]] | None:
     """Return the statements with their offsets in the text, or None if a driver has written it in PostgreSQL's SQL."""
+    count_text(len(text))
     try:
         all_tokens = Dialect.get_or_raise(name).tokenize(text)
     except TokenError as error:
@@ -70,11 +74,11 @@ def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
     for number, token in enumerate(marks, 1):
         token.token_type, token.text = TokenType.VAR, f"${number}"
     try:
-        tree = Dialect.get_or_raise(name).parser().parse(tokens, text)[0]
+        tree = _parse(text, tokens, name)
         if tree is None or isinstance(tree, exp.Command):
             return _untranslated(own, text, tokens, name)
         _refuse_token(find_pasted_keyword(tree, tokens), name)
-        output = _written(rewritten(tree, name), tokens[0], name)
+        output = _written(rewritten(tree, name, source_chars=len(text)), tokens[0], name)
         _refuse_token(find_unquoted(tokens, output, lambda: _translate_again(text, tokens, name)), name)
         return output
     except ParseError as error:
@@ -89,6 +93,32 @@ def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
         raise UnsupportedFeature(f"line {tokens[0].line}:1: cannot be translated from {name}: {error}") from error
 
 
+def _parse(text: str, tokens: list[Token], name: str) -> exp.Expr | None:
+    """Parse one statement. sqlglot backtracks, for some nestings exponentially, so the nodes that it builds are bounded."""
+    nodes_max = limits.DIALECT_NODES_PER_TOKEN_MAX * len(tokens)
+    parser = Dialect.get_or_raise(name).parser(max_nodes=nodes_max)
+    if _type_nesting(tokens, parser.TYPE_TOKENS) > limits.DIALECT_TYPE_NESTING_MAX:
+        raise StatementTooComplex(f"The statement is nested too deeply to be read as {name}")
+    try:
+        return parser.parse(tokens, text)[0]
+    finally:
+        # sqlglot takes its own refusal for a syntax error, and may go on to read the text in another way.
+        if parser._node_count > nodes_max:
+            raise StatementTooComplex(f"The statement is too complex to be read as {name}")
+
+
+def _type_nesting(tokens: list[Token], type_tokens: Container[TokenType]) -> int:
+    """Return how deeply brackets after type names are nested. sqlglot reads each as a type first, and builds no node."""
+    depths, deepest = [0], 0
+    for before, token in itertools.pairwise(tokens):
+        if token.token_type in (TokenType.L_PAREN, TokenType.L_BRACKET):
+            depths.append(depths[-1] + (before.token_type in type_tokens))
+            deepest = max(deepest, depths[-1])
+        elif token.token_type in (TokenType.R_PAREN, TokenType.R_BRACKET) and len(depths) > 1:
+            depths.pop()
+    return deepest
+
+
 def _untranslated(own: str, text: str, tokens: list[Token], name: str) -> str:
     _refuse_token(find_other_escape(text, tokens), name)
     return own
@@ -96,8 +126,8 @@ def _untranslated(own: str, text: str, tokens: list[Token], name: str) -> str:
 
 def _translate_again(text: str, tokens: list[Token], name: str) -> str:
     try:
-        tree = Dialect.get_or_raise(name).parser().parse(tokens, text)[0]
-        return "" if tree is None else _sql(rewritten(tree, name))
+        tree = _parse(text, tokens, name)
+        return "" if tree is None else _sql(rewritten(tree, name, source_chars=len(text)))
     except (SqlglotError, AttributeError, LookupError, TypeError, ValueError):
         return ""
 
