@@ -19,11 +19,13 @@ Not done: outer columns below a RIGHT or FULL JOIN; these are refused by name.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from typing import Final, assert_never
 
 import msgspec
 
+from cratepy import limits
+from cratepy.errors import StatementTooComplex
 from cratepy.execution.engine.pushing import Pushing
 from cratepy.execution.engine.trees import column_of, conjunction, largest_id, nodes, outer_columns, passing, same
 from cratepy.functions.comparison_keys import FLOAT_KINDS, reciprocal
@@ -79,14 +81,19 @@ def without_subqueries(relation: Relation) -> Relation:
     """The tree without Apply. Raises UnsupportedFeature for the forms named above."""
     if not any(isinstance(node, Apply) for node in nodes(relation)):
         return relation
-    return _Unnesting(itertools.count(largest_id(relation) + 1)).flat(relation)
+    written = sum(1 for _ in nodes(relation))
+    operators_max = limits.DECORRELATED_OPERATORS_BASE + limits.DECORRELATED_OPERATORS_FACTOR * written
+    return _Unnesting(itertools.count(largest_id(relation) + 1), operators_max).flat(relation)
 
 
 class _Unnesting:
     """One run over one tree; hands out fresh column ids."""
 
-    def __init__(self, ids: Iterator[int]) -> None:
+    def __init__(self, ids: Iterator[int], operators_max: int) -> None:
         self._ids = ids
+        self._operators_max = operators_max
+        #: By the id of the column of an Apply that was joined: its left side without subqueries.
+        self._left_sides: dict[int, Relation] = {}
 
     def flat(self, relation: Relation) -> Relation:
         match relation:
@@ -116,6 +123,7 @@ class _Unnesting:
 
     def _apply(self, relation: Apply) -> Relation:
         left = self.flat(relation.left)
+        self._left_sides[relation.id] = left
         columns = output_columns(left)
         outer = outer_columns(relation.right, frozenset(column.id for column in columns))
         right = relation.right
@@ -124,10 +132,12 @@ class _Unnesting:
             wanted = tuple(column for column in columns if column.id in outer)
             # A subquery can tell -0.0 from 0.0 although they are equal, so their reciprocal is one more outer value.
             floats = [column_of(column) for column in wanted if column.type.kind in FLOAT_KINDS]
+            source = self._source_of(relation, outer.keys())
             if signs := tuple(self._item("sign", reciprocal(number)) for number in floats):
                 left = Project(left, (*passing(columns), *signs))
+                source = Project(source, (*passing(wanted), *signs))
                 wanted += output_columns(left)[len(columns) :]
-            pushed = Pushing(left, wanted, self._ids).pushed(right)
+            pushed = Pushing(source, wanted, self._ids).pushed(right)
             right, keys = pushed.relation, pushed.known
         right = self.flat(right)
         match relation.kind:
@@ -145,7 +155,26 @@ class _Unnesting:
                 value = Call("op_not", (value,), BOOLEAN)
             case _:
                 raise AssertionError(relation.kind)
+        if next(itertools.islice(nodes(joined), self._operators_max, None), None) is not None:
+            raise StatementTooComplex(
+                f"Statement is too complex: its correlated subqueries need more than {self._operators_max} operators"
+            )
         return Project(joined, (*passing(columns), Item(relation.id, relation.name, value)))
+
+    def _source_of(self, relation: Apply, outer: Set[int]) -> Relation:
+        """Return the rows that the outer values are taken from: those beneath the earlier subqueries, if possible.
+
+        An Apply neither adds nor drops rows. Taking the values from above it would repeat it, and so double the plan
+        with each subquery of a select list.
+        """
+        below = relation.left
+        while True:
+            if isinstance(below, Apply) and below.id not in outer:
+                relation, below = below, below.left
+            elif isinstance(below, Project) and _passes_on(below, outer):
+                below = below.child
+            else:
+                return self._left_sides[relation.id]
 
     def _grouped(
         self, right: Relation, keys: dict[int, Column], aggregates: tuple[Item, ...]
@@ -268,6 +297,12 @@ class _Unnesting:
             BOOLEAN,
         )
         return joined, answer
+
+
+def _passes_on(project: Project, ids: Set[int]) -> bool:
+    return ids <= {
+        item.id for item in project.items if isinstance(item.expression, Column) and item.expression.id == item.id
+    }
 
 
 def _value_column(right: Relation) -> OutputColumn:
