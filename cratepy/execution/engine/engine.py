@@ -40,6 +40,7 @@ from cratepy.execution.engine.measures import FRAMES
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.engine.registering import register_inputs
 from cratepy.execution.engine.render import Renderer
+from cratepy.execution.engine.repetition import check_nesting
 from cratepy.execution.engine.sessions import SessionKind, Sessions, Way, hash_function
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
@@ -316,6 +317,7 @@ class Engine:
         text = Text(context, notes, memory_bytes)
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)
         sql = Renderer(text, guard, gathers_sides=way is Way.MERGING).sql(flat)
+        check_nesting(sql)
         series_check = guard.number_check() if any(isinstance(one, Series) for one in inputs) else ""
         batch_rows = guard.batch_rows or (BATCH_ROWS if text.has_heavy_kernels else LONG_BATCH_ROWS)
         kind = session_kind(

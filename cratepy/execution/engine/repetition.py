@@ -10,12 +10,14 @@ from __future__ import annotations
 
 import itertools
 import math
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.errors import StatementTooComplex
 from cratepy.execution.engine.kernels import Notes, fallback_kernel, once_for_equal_rows, row_kernel
 from cratepy.functions.engine_casts import arrow_cast
 from cratepy.functions.evaluate import OPERANDS_KEY, is_volatile, subexpressions, value_of
@@ -32,6 +34,7 @@ UNSHIELDED_HEIGHT_MAX: Final = 20
 SHIELD_HEIGHT: Final = 13
 #: The height and the size of a column that the engine cannot expand.
 _PLAIN: Final = (0, 1)
+_NESTING_WORDS: Final = re.compile(r"\((?:SELECT )?|\)|CASE | END")
 
 
 class Repetition:
@@ -106,6 +109,22 @@ def shielded(sql: str, data_type: DataType) -> str:
     call, which is what ``greatest`` is for.
     """
     return f"greatest(CASE random() WHEN -1 THEN {arrow_cast('NULL', data_type)} ELSE {sql} END)"
+
+
+def check_nesting(sql: str) -> None:
+    """Raise StatementTooComplex if the SQL is nested too deeply for the engine's stack."""
+    if 2 * sql.count("(") + sql.count("CASE ") <= limits.RENDERED_NESTING_MAX:
+        return
+    depths = [0]
+    for word in _NESTING_WORDS.findall(sql):
+        if word in (")", " END"):
+            depths.pop()
+        else:
+            depths.append(depths[-1] + (2 if word == "(SELECT " else 1))
+        if depths[-1] > limits.RENDERED_NESTING_MAX:
+            raise StatementTooComplex(
+                f"Statement is nested too deeply: its plan has more than {limits.RENDERED_NESTING_MAX} levels"
+            )
 
 
 def compared_constants(body: Expression) -> list[Literal] | None:

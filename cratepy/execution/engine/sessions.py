@@ -17,9 +17,8 @@ from cratepy.records import dataclass
 if TYPE_CHECKING:
     from datafusion import RuntimeEnvBuilder, ScalarUDF, SessionContext
 
-#: DataFusion's parser refuses deeper SQL (its default is 50). Each of our operators is a level of the rendered text, and
-#: joined-in subqueries repeat their left side, so that the nesting of what people write says little.
-_SQL_NESTING_MAX: Final = 400
+#: The renderer refuses deep SQL itself. The parser must never reach its own limit: it then backtracks exponentially.
+_SQL_NESTING_MAX: Final = 8 * limits.RENDERED_NESTING_MAX
 #: Sessions of a kind kept for the next fragment.
 _IDLE_SESSIONS_MAX: Final = 8
 
