@@ -39,6 +39,7 @@ from cratepy.execution.distributed.query_stream import OnEnd, QueryStream
 from cratepy.execution.distributed.runs import Run, RunTable
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.subqueries import materialize, with_subqueries
+from cratepy.execution.distributed.unbinding import copy_bound_operands
 from cratepy.execution.distributed.unroutable import Unroutable, failed_or_elsewhere, shards_missing
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
@@ -200,11 +201,13 @@ class QueryRunner:
         shards, missing = resolve_shards(self._copies, phases, self._parts.node_id)
         if missing:
             raise shards_missing(self._parts.name_of(self._parts.node_id), missing, self._cluster.state)
-        are_current = all(self._transport.messages(node_id) >= 3 for phase in phases for node_id in phase.nodes)
+        oldest = min(self._transport.messages(node_id) for phase in phases for node_id in phase.nodes)
+        if oldest < 4:
+            phases = copy_bound_operands(phases)
         return Run(
             id=job.next_run_id(),
             handler_id=self._parts.node_id,
-            plan=RunPlan(phases=phases, context=context, has_current_nodes=are_current),
+            plan=RunPlan(phases=phases, context=context, has_current_nodes=oldest >= 3),
             shards=shards,
             materialized=materialized,
         )

@@ -1,0 +1,47 @@
+"""Rewrites a plan for nodes of an earlier version, which do not know bound operands (``model.expressions.BIND``)."""
+
+from __future__ import annotations
+
+import itertools
+from typing import Any, TypeVar
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import StatementTooComplex
+from cratepy.execution.engine.substitution import mapped
+from cratepy.functions.evaluate import subexpressions
+from cratepy.model.expressions import BIND, BOUND_OPERAND, Call, Expression, Literal
+from cratepy.model.types import DataType
+
+_T = TypeVar("_T")
+
+
+def copy_bound_operands(plan: _T) -> _T:
+    """Return the plan, or part of one, with a copy of each bound operand wherever it is used.
+
+    Raises StatementTooComplex if an expression grows too large by that.
+    """
+    rewritten: Any = plan
+    if isinstance(plan, tuple):
+        rewritten = tuple(map(copy_bound_operands, plan))
+    elif isinstance(plan, msgspec.Struct) and not isinstance(plan, Literal | DataType):
+        fields = {name: copy_bound_operands(getattr(plan, name)) for name in plan.__struct_fields__}
+        rewritten = msgspec.structs.replace(plan, **fields)
+        if isinstance(rewritten, Call) and rewritten.function == BIND:
+            rewritten = _expand(rewritten)
+    result: _T = rewritten
+    return result
+
+
+def _expand(bind: Call) -> Expression:
+    def operand_for(part: Expression) -> Expression | None:
+        match part:
+            case Call(function, (Literal(int() as place),)) if function == BOUND_OPERAND:
+                return bind.arguments[place]
+        return None
+
+    body = mapped(bind.arguments[-1], operand_for)
+    if next(itertools.islice(subexpressions(body), limits.UNBOUND_NODES_MAX, None), None) is not None:
+        raise StatementTooComplex("Statement is too complex for the nodes that run an earlier version")
+    return body
