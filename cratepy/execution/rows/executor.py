@@ -51,6 +51,8 @@ Rows = list[Row]
 
 #: Values computed at most, rows times expressions: some milliseconds' worth, and all of the engine's start.
 VALUES_MAX: Final = 256
+#: A large expression counts as one value for every so many of its nodes.
+_NODES_PER_VALUE: Final = 32
 #: Kinds whose SQL values sort in Python as the engine sorts them.
 _SORTED_KINDS: Final = frozenset(
     {
@@ -135,7 +137,10 @@ def _cost(relation: Relation, given_rows: int) -> tuple[float, int]:
 
 def _price(expressions: Sequence[Expression], rows: int) -> float:
     """How many values the expressions have in so many rows; infinitely many if one is the engine's, also in none."""
-    return math.inf if any(_is_refused(expression) for expression in expressions) else len(expressions) * rows
+    if any(_is_refused(expression) for expression in expressions):
+        return math.inf
+    nodes = sum(1 for expression in expressions for _ in subexpressions(expression))
+    return max(len(expressions), nodes // _NODES_PER_VALUE) * rows
 
 
 def _is_refused(expression: Expression) -> bool:

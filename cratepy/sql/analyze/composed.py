@@ -9,11 +9,25 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from cratepy.errors import FunctionUnknown, SQLParseError
+from cratepy import limits
+from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.functions.casts import to_json_value
 from cratepy.functions.conversions import can_cast
+from cratepy.model.compile_budget import spend
 from cratepy.model.expressions import Branch, Call, Case, Expression, InList, Literal
-from cratepy.model.types import ANY_JSON, BOOLEAN, TEXT, UNDEFINED, Field, array_of, object_of, row_of, unbounded
+from cratepy.model.types import (
+    ANY_JSON,
+    BOOLEAN,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    Field,
+    array_of,
+    innermost,
+    object_of,
+    row_of,
+    unbounded,
+)
 from cratepy.sql.analyze.shared_operands import share_operands
 from cratepy.sql.analyze.storable import check_composite
 from cratepy.sql.analyze.typing import cast_to, common, same_types, settled
@@ -148,6 +162,7 @@ def object_node(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
         if name in entries:
             raise SQLParseError(f"Object literal cannot contain duplicate keys (`{name}`)")
         entries[name] = settled(a.analyze(written))
+    _check_keys([value.type for value in entries.values() if not isinstance(value, Literal)])
     merged = object_of(tuple(Field(name, value.type) for name, value in entries.items()))
     if all(isinstance(value, Literal) for value in entries.values()):
         return Literal(_content(entries), merged)
@@ -155,6 +170,20 @@ def object_node(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
     for name, value in entries.items():
         arguments += (Literal(name, TEXT), value)
     return Call("_map", tuple(arguments), merged)
+
+
+def _check_keys(types: list[DataType]) -> None:
+    """Raise StatementTooComplex if the types have too many keys: ``{a = x, b = x}`` doubles those of ``x``."""
+    count = 0
+    while types:
+        fields = innermost(types.pop()).fields
+        count += len(fields)
+        if count > limits.CONSTRUCTED_OBJECT_KEYS_MAX:
+            raise StatementTooComplex(
+                f"The values of an object have more than {limits.CONSTRUCTED_OBJECT_KEYS_MAX} keys"
+            )
+        types.extend(field.type for field in fields)
+    spend(4 * count)
 
 
 def _content(entries: dict[str, Expression]) -> dict[str, Any]:

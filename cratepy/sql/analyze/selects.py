@@ -28,6 +28,7 @@ import msgspec
 
 from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
+from cratepy.model.compile_budget import spend
 from cratepy.model.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window
 from cratepy.model.relations import (
     Aggregation,
@@ -96,6 +97,7 @@ def analyze_select(
     with_names: dict[str, WithBinding],
 ) -> Result:
     """The SELECT as a relation whose output columns are the select list."""
+    spend(100)
     source = analyze_from(context, select.tables, parent=parent, with_names=with_names)
     windows = _windows(select)
     where = _where(context, source.scope, select)
@@ -144,6 +146,7 @@ def _select_list(clauses: Clauses, select: tree.Select, windows: dict[str, tree.
             if not select.tables and not item.expression.qualifier:
                 raise SQLParseError('"SELECT *" requires a FROM clause')
             for name, column in clauses.source.scope.star(item.expression.qualifier):
+                spend(4)
                 clauses.outputs.append(Output(name, column, None))
             continue
         expression = settled(a.analyze(item.expression))

@@ -11,8 +11,13 @@ from cratepy.sql.plan.joining import equal_pairs
 from cratepy.sql.plan.likely_rows import likely_rows
 from cratepy.sql.plan.walk import map_relations, output_ids
 
+#: By the id of a join that was seen: the join, the columns of its left side, and those that its condition equates.
+_JoinColumns = dict[int, tuple[Join, frozenset[int], set[int]]]
+
 
 def with_known_sizes(relation: Relation, estimates: Estimates) -> Relation:
+    joins: _JoinColumns = {}
+
     def change(operator: Relation) -> Relation:
         if isinstance(operator, Aggregation) and operator.keys:
             return msgspec.structs.replace(operator, likely_rows=likely_rows(operator, estimates) or 0)
@@ -22,7 +27,7 @@ def with_known_sizes(relation: Relation, estimates: Estimates) -> Relation:
         return msgspec.structs.replace(
             operator,
             likely_rows=None if left is None or right is None else (left, right),
-            follows_key=any(_is_unique(side, _equated(operator), estimates) for side in children(operator)),
+            follows_key=any(_is_unique(side, _equated(operator), estimates, joins) for side in children(operator)),
         )
 
     return map_relations(relation, change)
@@ -32,7 +37,7 @@ def _equated(join: Join) -> set[int]:
     return {key.id for pair in equal_pairs(join) for key in pair if isinstance(key, Column)}
 
 
-def _is_unique(relation: Relation, ids: set[int], estimates: Estimates) -> bool:
+def _is_unique(relation: Relation, ids: set[int], estimates: Estimates, joins: _JoinColumns) -> bool:
     """Whether no two rows have the same values in these columns. That is sure, not a guess."""
     match relation:
         case Scan():
@@ -41,10 +46,13 @@ def _is_unique(relation: Relation, ids: set[int], estimates: Estimates) -> bool:
             return all(key.id in ids for key in relation.keys)
         case Project():
             below = {i.expression.id for i in relation.items if i.id in ids and isinstance(i.expression, Column)}
-            return _is_unique(relation.child, below, estimates)
+            return _is_unique(relation.child, below, estimates, joins)
         case Filter(child=child) | Sort(child=child) | Limit(child=child) | Join(kind="semi" | "anti", left=child):
-            return _is_unique(child, ids, estimates)
+            return _is_unique(child, ids, estimates, joins)
         case Join(kind="inner", follows_key=True, left=left, right=right):
-            one, other = (left, right) if ids & output_ids(left) else (right, left)
-            return _is_unique(one, ids, estimates) and _is_unique(other, _equated(relation), estimates)
+            if id(relation) not in joins:
+                joins[id(relation)] = (relation, output_ids(left), _equated(relation))
+            _, left_ids, equated = joins[id(relation)]
+            one, other = (left, right) if ids & left_ids else (right, left)
+            return _is_unique(one, ids, estimates, joins) and _is_unique(other, equated, estimates, joins)
     return False
