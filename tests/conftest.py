@@ -21,6 +21,7 @@ if "HYPOTHESIS_PROFILE" not in os.environ:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--update-goldens", action="store_true", help="write what the code gives into the golden files")
+    parser.addoption("--long", action="store_true", help="run the long form of the tests in tests/costs")
 
 
 @pytest.fixture
