@@ -23,6 +23,7 @@ from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
 from cratepy.execution.tally import Durations, Ended
+from cratepy.model.masking import masked_error
 from cratepy.model.plan import StatementContext
 
 if TYPE_CHECKING:
@@ -261,6 +262,8 @@ class JobRegistry:
         """Into the log only: also for a statement that ran without being registered, because it never waited."""
         self.begun += 1
         clock, text = self._clock, context.text
+        if error is not None:
+            error = masked_error(error, context.secrets)
         took_s, ended_ms = clock.monotonic() - started, clock.wall_ms()
         self.durations[classification].add(took_s, error is not None, rowcount)
         for tell in self.on_statement:
@@ -320,6 +323,8 @@ class JobRegistry:
             yield operation
         except BaseException as raised:
             error = _operation_error(first_cause(raised), stopped_by)
+            if error is not None and context is not None:
+                error = masked_error(error, context.secrets)
             raise
         finally:
             del self._operations[entry.id]

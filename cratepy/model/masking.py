@@ -26,14 +26,14 @@ _TOKEN: Final = re.compile(
     |(?P<sign>=>|:=|\|\||\S)""",
     re.VERBOSE | re.DOTALL,
 )
-_NAMES: Final = r"pass(?:w\w{0,4}|phrase)?|pwd|secret|token|key|key_id|credentials?|identified"
+_NAMES: Final = r"pass|pas+(?:w|phrase)\w{0,9}|pwd|secret\w{0,9}|token|key|key_id|credentials?|identified"
 #: The end of the name of an option whose value is secret.
 _SECRET_NAME: Final = re.compile(rf"(?:{_NAMES})[\s=>]*\Z")
 #: Options that are secret in statements about repositories and subscriptions only.
 _SECRET_OPTIONS: Final = frozenset({"account", "client_id", "client_email", "connection"})
 #: A secret's name in a text that has no reliable tokens.
 _NAME_IN_TEXT: Final = re.compile(
-    rf"""(?:{_NAMES}|connection|account|client_id|client_email)\b(?:["'`]?\s*+(?:=>?|:=?)\s*+|\s*+(?=[eE]?['"$]))""",
+    rf"""(?:{_NAMES}|connection|account|client_id|client_email)\b(?:["'`]?\s*+(?:=>?|:=?)\s*+|\s*+(?=[eE]?['"$]|/\*|--))""",
     re.IGNORECASE,
 )
 #: In an address or a connection string. A password may contain ``&``, so it takes the rest of the text.
@@ -47,7 +47,10 @@ _HINTS: Final = (
     *("pass", "pwd", "secret", "token", "key", "credential", "://"),
     *("user", "role", "connection", "repository"),
 )
-_ROWS: Final = re.compile(r"\s*insert\s+into\s[^';]*?\bvalues\s*\(")
+_HINTS_IN_DATA: Final = ("password", "secret", "://", "=>")
+_DATA_STATEMENT: Final = re.compile(
+    r"\s*+(?:(?P<rows>insert\s+into\s[^';]*?\bvalues\s*\()|(?:select|insert|update|delete|merge|with)\b)"
+)
 _OBJECTS_WITH_SECRETS: Final = frozenset({"user", "role", "repository", "subscription", "server"})
 _DATA_WORDS: Final = frozenset({"select", "insert", "update", "delete", "merge", "table", "view"})
 _ASSIGNMENTS: Final = frozenset({"=", "=>", ":=", ":", "by", "to"})
@@ -71,15 +74,24 @@ def masked(text: str) -> str:
     return split_secrets(text)[0]
 
 
-def split_secrets(text: str) -> tuple[str, tuple[str, ...]]:
-    """Return the masked text and the pieces that were taken out of it. The cost is linear."""
+def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tuple[str, ...]]:
+    """Return the masked text, and the secrets of the text and of the addresses among its parameters."""
     lowered = text.lower()
+    if (first := _DATA_STATEMENT.match(lowered)) and "read_" not in lowered and ";" not in lowered.rstrip("; \n"):
+        # Such statements are frequent and can be long, so they are not tokenized without a reason.
+        if first["rows"] or not any(hint in lowered for hint in _HINTS_IN_DATA):
+            return text, ()
+    secrets = [
+        value[start:end]
+        for value in parameters
+        if isinstance(value, str)
+        for start, end, _ in _in_address(value, 0, len(value))
+    ]
     if not any(hint in lowered for hint in _HINTS):
-        return text, ()
-    if _ROWS.match(lowered) and "read_" not in lowered and ";" not in lowered.rstrip("; \n"):
-        return text, ()  # Rows are data, and such statements can be long and frequent.
+        return text, tuple(secrets)
     is_address = re.match(r"[\w:]{1,40}?://", text) is not None
-    pieces, secrets, place = [], [], 0
+    pieces: list[str] = []
+    place = 0
     for start, end, mask in sorted(_in_address(text, 0, len(text)) if is_address else _in_statements(text)):
         secrets.append(text[start:end])
         if start >= place:
@@ -156,6 +168,8 @@ def _in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
         if subject in ("user", "role") and depth == 1 and following.text == "=":
             # An option that users do not have is probably a mistyped password.
             is_secret = name.text != "jwt" and name.text not in DEFINITIONS
+        elif subject in ("user", "role") and depth == 0 and following.kind == "string":
+            is_secret = True
         if not is_secret or (name.kind == "string" and not is_definition and following.kind != "sign"):
             continue
         first = index + is_assigned

@@ -622,6 +622,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     is_profiled: bool = False
     #: The trace that the client has named, as W3C Trace Context writes it.
     traceparent: str = ""
+    #: What was masked in ``text``. The logs of jobs and operations leave it out of errors too.
+    secrets: tuple[str, ...] = ()
     #: What ``set_config`` wrote while the statement ran on its handler, and whether locally; the session takes it over afterwards.
     written_settings: dict[str, tuple[str, bool]] = {}
 

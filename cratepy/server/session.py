@@ -38,7 +38,7 @@ from cratepy.functions.catalog import facts_for
 from cratepy.model.access_paths import CLOSED_PATHS, off_event_loop
 from cratepy.model.expressions import Expression
 from cratepy.model.external import FileCall, FilesWanted, FileTable
-from cratepy.model.masking import masked
+from cratepy.model.masking import split_secrets
 from cratepy.model.names import SUPERUSER
 from cratepy.model.plan import (
     ChainPlan,
@@ -374,12 +374,14 @@ class Session:
 
     def _unplanned(self, text: str) -> StatementContext:
         services = self.services
+        shown, secrets = split_secrets(text[: limits.STATEMENT_CHARS_MAX])
         return StatementContext(
             job_id=services.clock.new_id(),
             session_id=self.id,
             handler_id=services.cluster.node_id,
             user=self.user,
-            text=masked(text[: limits.STATEMENT_CHARS_MAX]),
+            text=shown,
+            secrets=secrets,
             now_ms=services.clock.wall_ms(),
         )
 
@@ -514,7 +516,7 @@ class Session:
         self.running_job_id = self.last_job_id = job_id
         # What reads files or defines something is never cached.
         has_secrets = not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS)
-        text = masked(compiled.text) if has_secrets else compiled.text
+        text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
         self.last_statement = text
         return StatementContext(
             job_id=job_id,
@@ -522,6 +524,7 @@ class Session:
             handler_id=services.cluster.node_id,
             user=self.user,
             text=text,
+            secrets=secrets,
             now_ms=services.clock.wall_ms(),
             parameters=tuple(parameters),
             parameter_types=compiled.parameter_types,
