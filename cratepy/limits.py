@@ -860,6 +860,8 @@ COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
 
 #: Of a statement's text in logs and traces.
 REPORTED_STATEMENT_CHARS_MAX: Final = 2_000
+#: Tokens of a statement that are searched for secrets one by one. Beyond them, a secret masks all that follows it.
+MASKED_TOKENS_MAX: Final = 1_000
 TRACEPARENT_CHARS_MAX: Final = 64
 #: For one request to the collector of traces.
 TRACES_TIMEOUT_S: Final = 2

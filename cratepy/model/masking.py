@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from cratepy import limits
 from cratepy.model.session_settings import DEFINITIONS
 
 _STARS: Final = "********"
@@ -119,8 +120,12 @@ def masked_error(message: str, secrets: Sequence[str]) -> str:
 
 def _in_statements(text: str) -> Iterator[_Span]:
     statement: list[_Token] = []
-    for match in _TOKEN.finditer(text):
+    for count, match in enumerate(_TOKEN.finditer(text)):
         kind, (start, end) = str(match.lastgroup), match.span()
+        if count == limits.MASKED_TOKENS_MAX:
+            yield from _in_plain_text(text, start, len(text))
+            statement.append(_Token("string", "", start, len(text)))
+            break
         if kind == "unclosed":
             # A quote is missing somewhere before, so no token can be believed.
             yield from _in_plain_text(text, 0, len(text))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cratepy import limits
 from cratepy.model.masking import masked, masked_error, split_secrets
 
 
@@ -99,3 +100,9 @@ def test_secrets_are_masked_in_addresses_and_in_broken_statements(text: str) -> 
 )
 def test_texts_without_secrets_stay_as_they_are(text: str) -> None:
     assert masked(text) == text
+
+
+def test_a_secret_is_masked_wherever_the_limit_of_tokens_falls() -> None:
+    for before in range(limits.MASKED_TOKENS_MAX - 12, limits.MASKED_TOKENS_MAX + 1):
+        for statement in ("CREATE USER u WITH (password /**/ = 'a' || 'hush')", "COPY t FROM 's3://a:hush@b/c'"):
+            assert "hush" not in masked("x " * before + statement)
