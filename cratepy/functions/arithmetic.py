@@ -280,7 +280,7 @@ def _numeric_power(left: str, right: str) -> str:
         if base.adjusted() * exponent >= WHOLE_DIGITS_MAX:
             raise RowOverflow(out_of_range().message)
         coefficient = base.scaleb(-base.as_tuple().exponent, EXACT_CONTEXT)  # type: ignore[operator]
-        refuse_long_work("^", float(abs(coefficient).log10(_QUOTIENT) * exponent))
+        refuse_long_work("^", min(float(abs(coefficient).log10(_QUOTIENT) * exponent), 2.0**63))
         context = EXACT_CONTEXT
     try:
         return numeric_text(context.power(base, exponent))

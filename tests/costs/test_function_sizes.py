@@ -25,7 +25,7 @@ from cratepy.functions.registry import SCALARS, can_cast, declaration_of, resolv
 from cratepy.functions.result_sizes import value_bytes_max
 from cratepy.functions.signatures import Declaration
 from cratepy.model.expressions import Call, Cast, Literal
-from cratepy.model.types import INTEGER, JSONB, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
+from cratepy.model.types import INTEGER, JSONB, NUMERIC, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
 from tests.costs.allocations import measure, small_node
 from tests.execution.engine.tables import CONTEXT
 
@@ -166,6 +166,11 @@ def test_a_result_that_is_too_large_is_refused_before_it_is_allocated(name: str)
     outcome = measure(lambda: value_of(call, NO_COLUMNS, CONTEXT))
     assert isinstance(outcome.error, CircuitBreaking)
     assert outcome.peak_bytes < 2 * value_bytes_max()
+
+
+def test_a_power_with_an_exponent_beyond_floats_is_refused() -> None:
+    call = Call("op_^", (Literal("2", NUMERIC), Literal("9" * 400, NUMERIC)), NUMERIC)
+    assert "more than the limit" in str(measure(lambda: value_of(call, NO_COLUMNS, CONTEXT)).error)
 
 
 def test_the_tables_of_growth_name_functions_of_the_registry() -> None:
