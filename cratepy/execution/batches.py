@@ -35,6 +35,11 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
     return sum(array_bytes(column) for column in batch.columns)
 
 
+def copied_bytes(array: pa.Array) -> int:
+    """Like :func:`array_bytes`, but several times faster for texts, because short ones count outside of their views."""
+    return 16 * len(array) + int(_view_lengths(array).sum()) if _is_view(array.type) else array_bytes(array)
+
+
 def widest_row_bytes(batch: pa.RecordBatch) -> int:
     """Estimate the bytes of the longest texts and lists of a batch together; 0 for a small batch."""
     if batch.get_total_buffer_size() <= _SMALL_BYTES:

@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
-from cratepy.execution.batches import array_bytes
+from cratepy.execution.batches import copied_bytes
 from cratepy.functions.kernel_results import numbers
 from cratepy.functions.result_sizes import batch_bytes_max, check_result, reserve
 from cratepy.model import compute as pc
@@ -58,7 +58,7 @@ def with_batch_check(kernel: Callable[..., Any], arguments: Sequence[Any], resul
         for piece in _slice_arguments(arrays, measured):
             pieces.append(kernel(*piece))
             if has_large_result:
-                size += array_bytes(pieces[-1])
+                size += copied_bytes(pieces[-1])
                 if size >= limits.LARGE_BATCH_BYTES:
                     check_batch(size, allowed_bytes=_gathered_bytes(arrays))
         return pieces[0] if len(pieces) == 1 else pa.concat_arrays(pieces)
@@ -74,7 +74,7 @@ def make_operand_check(name: str, *, operands: int, constant_bytes: int) -> Call
     """
 
     def check(texts: pa.Array) -> pa.Array:
-        size = operands * array_bytes(texts) + constant_bytes * len(texts)
+        size = operands * copied_bytes(texts) + constant_bytes * len(texts)
         if len(texts) == 1 and size > batch_bytes_max():
             check_result(name, size)  # Shorter batches would not help.
         check_batch(size)
@@ -87,12 +87,12 @@ def check_repeated_lists(lists: pa.Array, *sets: pa.Array) -> pa.Array:
     """Return the lists if unnest may repeat each of them once for each element of the longest set in its row."""
     lengths, *counts = (numbers(pc.list_value_length(array)).astype(np.int64) for array in (lists, *sets))
     if elements := int(lengths.sum()):
-        check_batch(int(lengths @ np.maximum.reduce(counts)) * array_bytes(lists) // elements)
+        check_batch(int(lengths @ np.maximum.reduce(counts)) * copied_bytes(lists) // elements)
     return lists
 
 
 def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Iterator[Sequence[pa.Array]]:
-    rows, size = len(arrays[0]), sum(array_bytes(arrays[place]) for place in measured)
+    rows, size = len(arrays[0]), sum(copied_bytes(arrays[place]) for place in measured)
     if rows > 1 and size > batch_bytes_max() // limits.KERNEL_ARGUMENT_COPIES:
         for start, count in ((0, rows // 2), (rows // 2, rows - rows // 2)):
             yield from _slice_arguments([array.slice(start, count) for array in arrays], measured)
