@@ -5,9 +5,11 @@ from __future__ import annotations
 import gzip
 import io
 from collections.abc import Iterator
+from pathlib import Path
 
 import pyarrow as pa
 import pytest
+from pyarrow import parquet as pq
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, CircuitBreaking
@@ -60,6 +62,20 @@ def test_a_file_that_inflates_a_thousandfold_is_read_in_pieces() -> None:
     outcome = measure(lambda: count_bytes(data, "json"))
     assert outcome.result == 2 * 10_000 * 1_010
     assert outcome.peak_bytes < 2 * limits.MIB
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("uses_dictionary", [False, True])
+def test_a_small_parquet_file_of_long_texts_is_decoded_in_short_batches(
+    tmp_path: Path, is_nested: bool, uses_dictionary: bool
+) -> None:
+    texts, path = pa.array(["x" * 20_000] * 500), tmp_path / "bomb.parquet"
+    column = pa.ListArray.from_arrays(list(range(501)), texts) if is_nested else texts
+    pq.write_table(pa.table({"a": column}), path, compression="zstd", use_dictionary=uses_dictionary)
+    file = SourceFile(uri="bomb", open=lambda: path.open("rb"), path=str(path), format="parquet")
+    batches = [chunk.data for chunk in read_chunks(file, copy_options({}, "parquet"))]
+    assert sum(batch.num_rows for batch in batches) == 500
+    assert max(batch.nbytes for batch in batches) < limits.MIB
 
 
 def test_a_header_has_a_limit_of_columns() -> None:

@@ -29,6 +29,7 @@ from cratepy.execution.files.encodings import ENDS_TOO_EARLY, Encoding, as_utf8,
 from cratepy.execution.files.header import HEADER_BYTES, Header, read_header
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.files.parquet_rows import may_match
+from cratepy.execution.files.parquet_sizes import choose_batch_rows, dictionary_columns
 from cratepy.execution.files.records import behind_lines, csv_cut, last_line_end, misquoted_end
 from cratepy.execution.files.sources import SourceFile
 from cratepy.functions.result_sizes import reserve_for_parsing
@@ -136,13 +137,21 @@ def _parquet_chunks(
     with parquet_file(file, raw) as parquet:
         done, total, schema = 0, max(1, parquet.metadata.num_rows), parquet.schema_arrow
         columns = None if wanted is None else [name for name in schema.names if name in wanted]
+        coded = None
+        # Reading the dictionaries of a large file twice would cost much, above all from another machine.
+        if file.size_bytes <= limits.HTTP_BODY_BYTES_MAX and (file.path or file.is_upload):
+            raw.seek(0)
+            coded = parquet_file(
+                file, raw, metadata=parquet.metadata, read_dictionary=dictionary_columns(parquet.metadata)
+            )
         groups = map(parquet.metadata.row_group, range(parquet.num_row_groups))
         for is_read, run in groupby(enumerate(groups), lambda pair: may_match(pair[1], schema, ranges)):
             rows = {number: group.num_rows for number, group in run}
             if not is_read:
                 done += sum(rows.values())
                 continue
-            for batch in parquet.iter_batches(options.bulk_rows, list(rows), columns):
+            count = choose_batch_rows(parquet, list(rows), columns, rows_max=options.bulk_rows, dictionaries=coded)
+            for batch in parquet.iter_batches(count, list(rows), columns):
                 first, done = done, done + batch.num_rows
                 yield Chunk(batch, first + 1, file.size_bytes * done // total)
 

@@ -50,6 +50,8 @@ class SourceFile:
     #: Between the cells of a CSV file; None if the file shows it.
     delimiter: str | None = None
     size_bytes: int = 0
+    #: Whether the file is the body of a request, and so in memory.
+    is_upload: bool = False
     error: CrateError | None = None
 
 
@@ -73,7 +75,9 @@ def _files_of(uri: str, shown: str, options: CopyOptions, outside: Outside) -> I
     scheme = "" if os.path.isabs(uri) or ":" not in uri else uri.partition(":")[0].lower()
     if uri in outside.uploads:
         body = outside.uploads[uri]
-        yield SourceFile(uri="the upload", open=lambda: io.BufferedReader(io.BytesIO(body)), size_bytes=len(body))
+        yield SourceFile(
+            uri="the upload", open=lambda: io.BufferedReader(io.BytesIO(body)), size_bytes=len(body), is_upload=True
+        )
     elif scheme in ("http", "https"):
         web = WebFile(uri, outside)
         yield SourceFile(uri=shown, open=web.open, size_bytes=web.size)
