@@ -33,8 +33,8 @@ demo: $(COMPILED)  ## three nodes, real data, a tour of queries; stays up until 
 demo-check: $(COMPILED)  ## the same, every answer compared with DuckDB's; prints N passed, N failed
 	@$(BIN)/python -m demo --check
 
-test: $(COMPILED)  ## the whole test suite
-	@$(BIN)/python -m pytest $(ARGS)
+test: $(COMPILED)  ## the whole test suite, in two processes (WORKERS=0: in one)
+	@$(BIN)/python -m pytest -n $(or $(WORKERS),2) --dist loadfile $(ARGS)
 
 corpus: $(COMPILED)  ## every SQL record of tests/corpus in every combination of ways to its answer (ARGS="-k joins")
 	@$(BIN)/python -m pytest tests/corpus --every-way $(ARGS)

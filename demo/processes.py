@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import signal
@@ -24,14 +23,24 @@ STOP_TIMEOUT_S: Final = 10.0
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports nobody listens on now; all are held until the last is found, so that they differ."""
-    with contextlib.ExitStack() as stack:
-        ports = []
-        for _ in range(count):
-            holder = stack.enter_context(socket.socket())
-            holder.bind(("127.0.0.1", 0))
-            ports.append(holder.getsockname()[1])
-        return ports
+    """Return unused ports that the kernel will not hand to another process for about a minute.
+
+    Each is left in TIME_WAIT by a closed connection. A server that sets SO_REUSEADDR can still bind it.
+    """
+    ports = []
+    for _ in range(count):
+        with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()):
+            listener.accept()[0].close()
+            ports.append(listener.getsockname()[1])
+    return ports
+
+
+def checked_out(commit: str, directory: Path) -> tuple[str, ...]:
+    """Unpack the source of a commit, and return the ``prefix`` with which a node runs that version."""
+    directory.mkdir()
+    archive = subprocess.check_output(["git", "archive", commit, "cratepy"], cwd=Path(__file__).parents[1])
+    subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
+    return "env", "-C", str(directory)
 
 
 class SqlError(Exception):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -25,6 +24,7 @@ from cratepy.model.commands import CreateTable, DropTable, SetClusterSettings, S
 from cratepy.model.names import RelationName
 from cratepy.model.state import ClusterState
 from cratepy.storage.filesystem import SyncFailed
+from demo.processes import free_ports
 from tests.cluster.states import definition, node
 
 T = RelationName("doc", "t")
@@ -89,21 +89,11 @@ class Cluster:
         return next(number for number, service in self.services.items() if service.is_master)
 
 
-def _free_ports(count: int) -> list[int]:
-    sockets = [socket.socket() for _ in range(count)]
-    for sock in sockets:
-        sock.bind(("127.0.0.1", 0))
-    ports = [sock.getsockname()[1] for sock in sockets]
-    for sock in sockets:
-        sock.close()
-    return ports
-
-
 @asynccontextmanager
 async def _cluster(path: Path) -> AsyncIterator[Cluster]:
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            yield Cluster(path, nursery, _free_ports(4))
+            yield Cluster(path, nursery, free_ports(4))
             nursery.cancel_scope.cancel()
 
 
@@ -281,7 +271,7 @@ def test_a_member_comes_back_without_seeds_or_with_dead_ones_also_on_another_por
 
     async def check(cluster: Cluster) -> None:
         await cluster.start_three()
-        (dead, moved) = _free_ports(2)
+        (dead, moved) = free_ports(2)
         for changes in ({"seed_hosts": ()}, {"seed_hosts": (f"127.0.0.1:{dead}",), "transport_ports": [moved]}):
             await cluster.stop(2)
             await cluster.agree(2)
@@ -319,7 +309,7 @@ def test_a_node_that_finds_no_master_says_whom_it_asked_and_why_nobody_answers(
     monkeypatch.setattr(limits, "NO_MASTER_TOLD_S", 0.05)
 
     async def check(cluster: Cluster) -> None:
-        (closed,) = _free_ports(1)
+        (closed,) = free_ports(1)
         seeds = ("no..such:4300", f"127.0.0.1:{closed}")
         service = await cluster.start(0, seed_hosts=seeds, initial_master_nodes=("n0", "n1"))
         while f"127.0.0.1:{closed} (Connection refused)" not in caplog.text:
@@ -525,7 +515,7 @@ def test_a_node_that_wants_to_join_is_not_forgotten_when_a_table_is_made(tmp_pat
     async def test(cluster: Cluster) -> None:
         await cluster.start_three()
         service = cluster.services[cluster.master]
-        (port,) = _free_ports(1)
+        (port,) = free_ports(1)
         newcomer = msgspec.structs.replace(node("newcomer"), transport_port=port)
         assert service._discovery is not None
         service._discovery.learn(newcomer)

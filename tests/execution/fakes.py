@@ -6,7 +6,6 @@ test tells it per node.
 
 from __future__ import annotations
 
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -53,6 +52,7 @@ from cratepy.model.state import ClusterState, NodeInfo, TableState
 from cratepy.model.types import BIGINT
 from cratepy.storage.columns import ColumnCache
 from cratepy.storage.store import ShardStore
+from demo.processes import free_ports
 
 TABLE = RelationName("doc", "t")
 TABLE_UUID = "table-1"
@@ -498,15 +498,6 @@ async def servers(count: int, path: Path, *, engine: Callable[[Path], Any]) -> A
                 await server.cluster.wait_for(lambda state: len(state.nodes) == count, timeout_s=20)
         yield sorted(made, key=lambda server: server.id)
         nursery.cancel_scope.cancel()
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports nobody listens on just now."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [int(listener.getsockname()[1]) for listener in sockets]
-    for listener in sockets:
-        listener.close()
-    return ports
 
 
 async def _start_server(
