@@ -2,23 +2,32 @@
 
 import contextlib
 import itertools
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from demo.processes import Cluster, SqlError, polls
+import psutil
+
+from demo.processes import Cluster, SqlError, checked_out, polls
 from tests.processes.web import request
 
-FIRST_FORMAT, WITH_REPLICAS = "790f2d3", "c5023aa"
+FIRST_FORMAT, WITH_REPLICAS, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2"
+#: Queries that old and new nodes run together, and their answers. The latest release gets them right by itself.
+MIXED_QUERIES = {
+    "SELECT count(*) FROM m a JOIN m b ON a.x = b.x AND a.id = b.id": 60_000,
+    "SELECT count(*) FROM (SELECT x, s FROM m GROUP BY x, s) g": 700,
+    "SELECT count(DISTINCT x) FROM m WHERE x * 2 BETWEEN 1 AND 20": 20,
+    "SELECT sum(CASE id % 3 WHEN 0 THEN 1 WHEN 1 THEN 2 ELSE 0 END) FROM m": 60_000,
+    "SELECT count(*) FROM m WHERE nullif(length(repeat(s, 2)), 4) IN (4, 5) OR (id + 1) BETWEEN 2 AND 11": 10,
+    "SELECT max(n) FROM (SELECT sum(x * 0 + 1) OVER (PARTITION BY s ORDER BY id ROWS 2 PRECEDING) n FROM m) w": 3,
+    "SELECT id FROM m ORDER BY x DESC, id LIMIT 1 OFFSET 2": 299,
+    "WITH top AS (SELECT id FROM m ORDER BY id LIMIT 5) SELECT count(*) FROM m JOIN top USING (id) JOIN top t USING (id)": 5,
+}
 
 
-def checked_out(commit, directory):
-    """The prefix of a node's command with which it runs that version."""
-    directory.mkdir()
-    archive = subprocess.check_output(["git", "archive", commit, "cratepy"], cwd=Path(__file__).parents[2])
-    subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
-    return "env", "-C", str(directory)
+def _directory_of(node):
+    """Return the node's working directory, from which it has imported its version."""
+    return Path(psutil.Process(node.process.pid).cwd())
 
 
 def wait_for(node, level):
@@ -45,7 +54,7 @@ def written_cluster(commit, directory):
 
     with cluster, ThreadPoolExecutor() as threads:
         first = cluster.nodes[0]
-        assert request(first, "GET", "/metrics")[0] == 404
+        assert all(_directory_of(node) == directory / "old" for node in cluster.nodes)
         first.sql("CREATE TABLE t (id int PRIMARY KEY)")
         writer = threads.submit(write)
         try:
@@ -56,7 +65,7 @@ def written_cluster(commit, directory):
         writer.result()
         first.sql("REFRESH TABLE t")
         for node in cluster.nodes:
-            assert request(node, "GET", "/metrics")[0] == 200
+            assert _directory_of(node) == Path.cwd()
             assert acknowledged <= {number for (number,) in node.sql("SELECT id FROM t")["rows"]}
 
 
@@ -82,6 +91,32 @@ def test_one_node_after_the_other(tmp_path):
             for asked in cluster.nodes:
                 assert asked.sql("SELECT count(*) FROM wide a JOIN wide b USING (s)")["rows"] == [[120_000]]
                 assert len(asked.sql("SELECT s, _id, _seq_no FROM wide ORDER BY s LIMIT 2000")["rows"]) == 2_000
+
+
+def test_one_node_after_the_other_from_the_latest_release(tmp_path):
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+        first = cluster.nodes[0]
+        first.sql("CREATE TABLE m (id int PRIMARY KEY, x double precision, s text) CLUSTERED INTO 6 SHARDS")
+        first.sql("INSERT INTO m SELECT g, g % 100 / 2.0, 'v' || g % 7 || 'w' FROM generate_series(1, 60000) g")
+        first.sql("REFRESH TABLE m")
+        wait_for(first, "green")
+        for step, node in enumerate(cluster.nodes):
+            upgrade(cluster, [node])
+            goes_on()
+            for number, asked in enumerate(cluster.nodes):
+                assert {sql: asked.sql(sql)["rows"][0][0] for sql in MIXED_QUERIES} == MIXED_QUERIES
+                _changes_a_table(asked, f"made_{step}_{number}")
+
+
+def _changes_a_table(node, name):
+    node.sql(f"CREATE TABLE {name} (id int PRIMARY KEY, o object) CLUSTERED INTO 3 SHARDS")
+    node.sql(f"INSERT INTO {name} SELECT g, {{n = g}} FROM generate_series(1, 30) g")
+    node.sql(f"ALTER TABLE {name} ADD COLUMN note text")
+    node.sql(f"REFRESH TABLE {name}")
+    assert node.sql(f"UPDATE {name} SET note = 'seen', o['more'] = 1 WHERE id > 10")["rowcount"] == 20
+    node.sql(f"REFRESH TABLE {name}")
+    assert node.sql(f"SELECT count(note), sum(o['n']), count(o['more']) FROM {name}")["rows"] == [[20, 465, 20]]
+    node.sql(f"DROP TABLE {name}")
 
 
 def test_all_nodes_at_once_from_the_first_format(tmp_path):
