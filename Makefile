@@ -110,7 +110,7 @@ layers: $(STAMP)  ## import-linter: packages import only downwards
 # Apart from the nodes' packages. The texts of TPC-H's queries come with an extension of an older DuckDB.
 .drivers/peers/.installed: | $(STAMP)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target $(@D) chdb polars 'tpchgen-cli>=4,<5'
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target .drivers/tpch duckdb-extension-tpch==1.5.5
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target .drivers/tpch duckdb==1.5.5 duckdb-extension-tpch==1.5.5
 	@touch $@
 
 bench: $(COMPILED) .drivers/peers/.installed  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
