@@ -41,6 +41,11 @@ def _are_rows_of_tables(columns: Columns) -> bool:
     return all(("integer", f"{relation}.id") in columns for relation in relations)
 
 
+def _finite(number: str) -> str:
+    """Keeps NaN and infinities from floor, ceil and casts to integers, which refuse them."""
+    return f"least(greatest({number}, -9), 9)"
+
+
 def null_of(kind: str) -> str:
     return f"CAST(NULL AS {TYPES[kind]})"
 
@@ -164,9 +169,6 @@ class Expressions:
         def of(wanted: str) -> str:
             return self.one(wanted, scope, depth)
 
-        def finite() -> str:
-            return f"least(greatest({of('double')}, -9), 9)"
-
         return self.chance.choice(
             (
                 lambda: f"({of('integer')} {self.chance.choice('+-*')} {of('integer')})",
@@ -179,7 +181,7 @@ class Expressions:
                 lambda: f"CAST(CAST({of('integer')} AS TEXT) AS INTEGER)",
                 lambda: f"CAST(EXTRACT({self.chance.choice(_FIELDS)} FROM {of('timestamp')}) AS INTEGER)",
                 lambda: f"({of('integer')} {self.chance.choice('&|#')} {of('integer')})",
-                lambda: f"CAST({self.chance.choice(('floor', 'ceil', 'sign'))}({finite()}) AS INTEGER)",
+                lambda: f"CAST({self.chance.choice(('floor', 'ceil', 'sign'))}({_finite(of('double'))}) AS INTEGER)",
                 lambda: f"ascii({of('text')})",
                 lambda: f"position({self.chance.choice(VALUES['text'])} IN {of('text')})",
             )
@@ -195,7 +197,7 @@ class Expressions:
                 f"({number} {self.chance.choice('+-')} {other})",
                 f"({number} * 0.5)",
                 f"abs({number})",
-                f"floor({number})",
+                f"floor({_finite(number)})",
                 f"sqrt(abs({number}))",
                 f"CAST({other} AS DOUBLE PRECISION)",
             )

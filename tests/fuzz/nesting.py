@@ -21,7 +21,8 @@ from tests.fuzz.tables import NAMES, ROWS_MAX, VALUES
 COLUMNS: Final = {"id": "integer", "num": "integer", "alt": "integer", "dbl": "double", "txt": "text"}
 _VALUE_COLUMNS: Final = tuple(COLUMNS)[1:]
 _ALL: Final = ", ".join(COLUMNS)
-_DEPTHS: Final = (1, 1, 2, 2, 2, 3, 3, 4)
+#: Most faults need two steps, and each further step costs the planner as much as a small query.
+_DEPTHS: Final = (*(1, 1, 1, 2, 2, 2) * 3, 3, 3, 4)
 #: Joins and unions multiply the ids. Above this bound the steps that would do so are left out.
 _ID_BOUND_MAX: Final = 1_000
 _COUNTS: Final = (0, "ALL", 100, 2**63 - 1, *(1, 2, 3, 4, 5, 5, 6, 7, 8, 9) * 3)
@@ -52,7 +53,7 @@ class NestedQueries:
 
     def statement(self) -> tuple[str, list[str]]:
         """Returns a query and the kinds of its columns."""
-        prefix = self._with_clause() if self.chance.random() < 0.15 else ""
+        prefix = self._with_clause() if self.chance.random() < 0.1 else ""
         source, _ = self._source(self.chance.choice(_DEPTHS))
         shown = self.chance.sample(tuple(COLUMNS), self.chance.choice((1, 2, 3, 5, 5)))
         kinds = [COLUMNS[name] for name in shown]
