@@ -90,7 +90,15 @@ class NestedQueries:
     def _rows(self, depth: int) -> Rows:
         steps: list[Callable[[int], Rows]] = [self._page] * 7 + [self._windows] * 7 + [self._join] * 3
         steps += [self._groups, self._distinct_on, self._filter] * 2
-        steps += [self._computed, self._union, self._distinct, self._subquery, self._subquery, self._with]
+        steps += [
+            self._computed,
+            self._union,
+            self._distinct,
+            self._subquery,
+            self._subquery,
+            self._with,
+            self._random_with,
+        ]
         rows = self.chance.choice(steps)(depth - 1)
         return Rows(mark("rows", rows.text), rows.id_bound)
 
@@ -221,6 +229,18 @@ class NestedQueries:
         rows = self.chance.choice((self._join, self._union, self._subquery))(min(depth, 1))
         self._common = outside
         return Rows(f"{prefix}SELECT {_ALL} FROM ({mark('rows', rows.text)}) AS {self._name('x')}", rows.id_bound)
+
+    def _random_with(self, depth: int) -> Rows:
+        """Reads a WITH query with random numbers twice. The result is certain only if both readers see the same numbers."""
+        name, (source, bound) = self._name("w"), self._source(depth)
+        common = (
+            f"WITH {name} AS {self.chance.choice(('', 'MATERIALIZED '))}(SELECT {_ALL}, random() AS r FROM {source})"
+        )
+        readers = (
+            f"SELECT {_ALL} FROM {name} WHERE r < 0.5 UNION ALL SELECT {_ALL} FROM {name} WHERE r >= 0.5",
+            f"SELECT {_ALL} FROM {name} WHERE r IN (SELECT r FROM {name} ORDER BY {_keys(self._total_order())}{self._limit()})",
+        )
+        return Rows(f"{common} {self.chance.choice(readers)}", bound)
 
     def _with_clause(self) -> str:
         name, rows = self._name("w"), self._rows(self.chance.choice((1, 1, 2)))

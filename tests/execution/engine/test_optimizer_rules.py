@@ -38,7 +38,9 @@ def test_our_sessions_run_only_the_logical_rules_that_are_used(tmp_path: Path) -
 
 def test_our_sessions_have_the_options_of_disabled_physical_rules_off(tmp_path: Path) -> None:
     sessions = Sessions(memory_bytes=64 * limits.MIB, spill_path=tmp_path)
-    session = SessionContext(sessions.take(SessionKind(2, 8_192, Way.PARALLEL, False)).copied_config().with_information_schema(True))
+    session = SessionContext(
+        sessions.take(SessionKind(2, 8_192, Way.PARALLEL, False)).copied_config().with_information_schema(True)
+    )
     settings = {row["name"]: row["value"] for row in session.sql("SHOW ALL").to_pylist()}
     assert {settings[f"datafusion.{option}"] for option in rules.PHYSICAL_RULES_DISABLED.values()} == {"false"}
     assert settings["datafusion.optimizer.enable_join_dynamic_filter_pushdown"] == "false"
