@@ -64,7 +64,7 @@ def _aggregate_chunk(
 ) -> pa.Array:
     nulls = nulls_of(*arguments)
     is_present = np.ones(len(arguments[0]), bool) if nulls is None else ~nulls
-    present_before = np.append(0, is_present.cumsum())
+    present_before: np.ndarray = np.append(0, is_present.cumsum())
     counts = present_before[ends] - present_before[starts]
     if function in BITWISE_AGGREGATES:
         merge, neutral = BITWISE_AGGREGATES[function]
@@ -91,7 +91,7 @@ def _aggregate_chunk(
 def _fold(
     table: States, merge: Merge, neutral: float, starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> States:
-    """Return the state of each frame. ``table`` has the states of single rows, and ``neutral`` fills that of no rows."""
+    """Return the state of each frame. ``table`` has those of single rows, and ``neutral`` fills an empty one."""
     states = np.full((len(table), len(starts)), neutral, table.dtype)
     sizes = ends - starts
     for bit in range(int(sizes.max(initial=0)).bit_length()):
@@ -120,7 +120,7 @@ def _sum(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray, check: Callabl
 
 
 def _initial_moments(values: np.ndarray, is_present: np.ndarray) -> States:
-    """Return the count, the means and the sums of products of deviations for each single row of one or two variables."""
+    """Return each row's count, means and sums of products of deviations, for one or two variables."""
     # The deviation of a value from itself is NaN if the value is not finite, and so is the result then.
     deviations = values - values
     return np.vstack([is_present, values, *_products(deviations, 1.0)])
@@ -137,6 +137,6 @@ def _merge_moments(left: States, right: States) -> States:
 
 
 def _products(deviations: np.ndarray, weight: np.ndarray | float) -> list[np.ndarray]:
-    """Return x² for one variable, and x², y² and xy for two. The weight comes first, so that 0 prevents an overflow."""
+    """Return x² for one variable, and x², y² and xy for two. The weight comes first, so that 0 cannot overflow."""
     pairs = ((0, 0),) if len(deviations) == 1 else ((0, 0), (1, 1), (0, 1))
     return [weight * deviations[one] * deviations[other] for one, other in pairs]

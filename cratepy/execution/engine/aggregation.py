@@ -423,7 +423,7 @@ def _gathered(expression: Window, text: Text, over: str) -> str:
     result = arrow_type(expression.type)
 
     def kernel(*lists: Any) -> Any:
-        sizes = numbers(pc.list_value_length(lists[0])).astype(np.int64)
+        sizes: np.ndarray = numbers(pc.list_value_length(lists[0])).astype(np.int64)
         values, ends = [one.flatten() for one in lists], sizes.cumsum()
         return aggregate_frames(function, values, ends - sizes, ends, lambda: None).cast(result, safe=False)
 
