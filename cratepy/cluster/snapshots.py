@@ -107,10 +107,10 @@ def _resolve_tables(state: ClusterState, snapshot: RunningSnapshot, whole_tables
     """List the tables and partitions as the master knows them; the state of the statement's node may be older."""
     if snapshot.has_global_state:
         relations = tuple(uuid for uuid, table in state.tables.items() if table.definition.is_lasting)
-        whole_tables, named = relations, ()
+        whole_tables, entries = relations, []
     else:
-        relations, named = tuple(map(state.current_uuid, snapshot.relations)), snapshot.entries
-    entries = [*map(state.current_uuid, named)]
+        relations = tuple(map(state.current_uuid, snapshot.relations))
+        entries = [state.current_uuid(uuid) for uuid in snapshot.entries]
     entries += [entry for uuid in whole_tables for entry in tables_with_shards(state, state.current_uuid(uuid))]
     return replace(snapshot, entries=tuple(dict.fromkeys(entries)), relations=relations)
 
