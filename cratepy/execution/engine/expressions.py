@@ -413,10 +413,13 @@ def _comparison_operands(call: Call) -> Sequence[Expression]:
     """Return the arguments of a call of the engine's own SQL; those of a comparison become comparison keys."""
     if call.function not in _DECIMAL_COMPARISONS and call.function not in _NULL_SAFE:
         return call.arguments
+    is_equality = call.function in _EQUALITIES or call.function in _NULL_SAFE
     # The engine's operators take the two zeros for equal by themselves. Its merge joins do not.
-    may_join = all(map(has_columns, call.arguments))
-    needs_keys = may_join or call.arguments[0].type.kind == "composite"
-    return [(comparison_key if needs_keys else canonicalize_nan)(argument) for argument in call.arguments]
+    if is_equality and (call.arguments[0].type.kind == "composite" or all(map(has_columns, call.arguments))):
+        return list(map(comparison_key, call.arguments))
+    if is_equality and any(isinstance(one, Literal) and one.value == one.value for one in call.arguments):
+        return call.arguments  # No NaN equals a constant that is not NaN.
+    return list(map(canonicalize_nan, call.arguments))
 
 
 def _may_fill(template: str, arguments: Sequence[Expression], text: Text) -> bool:
