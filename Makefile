@@ -8,7 +8,7 @@ STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
 
 .DEFAULT_GOAL := help
-.PHONY: privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -44,6 +44,9 @@ fuzz: $(COMPILED)  ## random queries compared with Debian's PostgreSQL and with 
 
 privileges: $(COMPILED)  ## every kind of statement, run by random users who lack its privilege (USERS=200 SEED=0)
 	@$(BIN)/python -m tests.privileges --users $(or $(USERS),200) --seed $(or $(SEED),0) $(ARGS)
+
+costs: $(COMPILED)  ## work and memory by the size of a statement, for each construct and function: the long form
+	@$(BIN)/python -m pytest tests/costs --long $(ARGS)
 
 chaos: $(COMPILED)  ## five nodes killed, frozen, cut off, filled, wiped, moved; every answer is judged (ROUNDS=100 SEED=chance; root, as netns)
 	@$(BIN)/python -m tests.chaos --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(ARGS)

@@ -1,0 +1,99 @@
+"""Compiles a query, has the engine plan each of its fragments, and counts the work."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import Any
+
+import msgspec
+
+from cratepy.execution.batches import batch_of_rows
+from cratepy.execution.engine.constants import fold
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.kernels import Notes
+from cratepy.execution.engine.sessions import Way
+from cratepy.execution.engine.trees import nodes
+from cratepy.model.compile_budget import CompileBudget
+from cratepy.model.plan import QueryPlan, StatementContext
+from cratepy.model.relations import ExchangeInput, KeyRead, Relation, RowCount, Scan, output_columns
+from cratepy.sql.compiler import compile_text
+from cratepy.sql.session_view import SessionView
+from tests.sql.plan.building import state
+
+CONTEXT = StatementContext(
+    job_id="job", handler_id="n1", user="crate", text="", now_ms=0, subquery_values=(None,) * 10_000
+)
+
+
+def compile_query(text: str, *, nodes: int = 1) -> QueryPlan:
+    """Compile the query within the budget that a worker thread has."""
+    (compiled,) = CompileBudget(is_inline=False).run(
+        lambda: compile_text(
+            text,
+            parameter_types=(),
+            session=SessionView(),
+            state=state(nodes),
+            handler_id="n1",
+            fold=fold,
+            new_id=lambda: "new",
+            now_ms=0,
+        )
+    )
+    assert isinstance(compiled.plan, QueryPlan)
+    return compiled.plan
+
+
+def measure(text: str, engine: Engine, *, nodes: int = 1, counts_calls: bool = True) -> dict[str, int]:
+    """Return the Python calls of each stage and the size of what each stage produces."""
+    costs: dict[str, int] = {}
+
+    def run(stage: str, work: Callable[[], Any]) -> Any:
+        if not counts_calls:
+            return work()
+        results: list[Any] = []
+        costs[f"{stage} calls"] = count_calls(lambda: results.append(work()))
+        return results[0]
+
+    def prepare(relation: Relation) -> Any:
+        return engine._prepared(relation, list(_inputs(relation)), CONTEXT, Notes(), Way.SPILLING)
+
+    plan = run("compiler", lambda: compile_query(text, nodes=nodes))
+    fragments = run("renderer", lambda: list(map(prepare, _relations(plan))))
+    shown = [fragment.frame().execution_plan().display_indent() for fragment in fragments]
+    costs["plan bytes"] = len(msgspec.msgpack.encode(plan))
+    costs["SQL characters"] = sum(len(fragment.sql) for fragment in fragments)
+    costs["engine plan characters"] = sum(len(word) for one in shown for word in one.split())
+    return costs
+
+
+def count_calls(work: Callable[[], object], *, of: Callable[..., Any] | None = None) -> int:
+    """Return how often ``work`` calls or resumes any Python function, or the given one."""
+    calls = 0
+
+    def count(frame: FrameType, *_: object) -> None:
+        nonlocal calls
+        calls += of is None or frame.f_code is of.__code__
+
+    before = sys.gettrace()
+    sys.settrace(count)
+    try:
+        work()
+    finally:
+        sys.settrace(before)
+    return calls
+
+
+def _relations(plan: QueryPlan) -> Iterator[Relation]:
+    for subplan in plan.subplans:
+        yield from _relations(subplan.plan)
+    yield from (phase.relation for phase in plan.phases)
+
+
+def _inputs(relation: Relation) -> Iterator[FragmentInput]:
+    for leaf in nodes(relation):
+        if isinstance(leaf, Scan | KeyRead | RowCount | ExchangeInput):
+            columns = output_columns(leaf)
+            yield FragmentInput(columns, [[batch_of_rows([(None,) * len(columns)] * 2, columns)]])
