@@ -9,6 +9,7 @@ Source: CrateDB's ``Function.normalizeSymbol`` and its literal folding in ``Eval
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import is_
 from typing import Final
 
 import msgspec
@@ -27,6 +28,7 @@ from cratepy.model.expressions import (
     Expression,
     InList,
     Literal,
+    operands,
 )
 from cratepy.model.relations import Aggregation, ProjectSet, Relation, TableFunction
 from cratepy.model.types import BOOLEAN
@@ -208,7 +210,9 @@ def _simplified_pair(
 
 def _simplified_coalesce(call: Call) -> Expression:
     kept: list[Expression] = []
-    for argument in call.arguments:
+    # Each FULL JOIN … USING nests one more COALESCE, and the engine plans a flat one much faster.
+    is_uniform = all(argument.type == call.type for argument in call.arguments)
+    for argument in operands(call, "coalesce") if is_uniform else call.arguments:
         if _is_null(argument):
             continue
         kept.append(argument)
@@ -218,7 +222,8 @@ def _simplified_coalesce(call: Call) -> Expression:
         return Literal(None, call.type)
     if len(kept) == 1:
         return kept[0]
-    return call if len(kept) == len(call.arguments) else msgspec.structs.replace(call, arguments=tuple(kept))
+    is_same = len(kept) == len(call.arguments) and all(map(is_, kept, call.arguments))
+    return call if is_same else msgspec.structs.replace(call, arguments=tuple(kept))
 
 
 def _simplified_case(case: Case) -> Expression:
