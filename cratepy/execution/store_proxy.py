@@ -8,9 +8,11 @@ certificates. The proxy gives a process of this machine nothing that it could no
 from __future__ import annotations
 
 import contextlib
+import re
 import selectors
 import socket
 import threading
+from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
 from cratepy import limits
@@ -61,8 +63,7 @@ class StoreProxy:
 
     def _forward(self, client: socket.socket) -> None:
         head, body = receive_head(client)
-        line, *headers = head.decode("latin-1").split("\r\n")
-        method, target, version = line.split(" ")
+        method, target, _ = head.decode("latin-1").split(" ", 2)
         is_tunnel = method == "CONNECT"
         parts = urlsplit(f"//{target}" if is_tunnel else target)
         destination = parts.hostname or "", parts.port or 80
@@ -87,23 +88,42 @@ class StoreProxy:
                 one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if is_tunnel:
                 client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+                _relay(client, server, lambda: client.recv(limits.STORE_RELAY_BYTES))
             else:
-                # Only this request is rewritten for the server, so the connection has to end with it.
-                path = target.removeprefix(f"{parts.scheme}://{parts.netloc}") or "/"
-                lines = (f"{method} {path} {version}", *headers, "connection: close", "", "")
-                server.sendall("\r\n".join(lines).encode("latin-1") + body)
-            _relay(client, server)
+                requests = _requests(client, f"{parts.scheme}://{parts.netloc}".encode("latin-1"), head, body)
+                server.sendall(next(requests))
+                _relay(client, server, lambda: next(requests))
 
 
-def _relay(one: socket.socket, other: socket.socket) -> None:
+def _requests(client: socket.socket, origin: bytes, head: bytes, body: bytes) -> Iterator[bytes]:
+    """Yield the client's plain requests as a server expects them, with a path in place of the whole URL.
+
+    Each piece after the first is read when it is asked for. The library gives every body a length, sends a request
+    only after the last reply, and uses a connection for one origin.
+    """
+    while True:
+        method, _, rest = head.partition(b" ")
+        if not rest.startswith(origin + b"/"):
+            raise ValueError("a connection to the proxy serves one origin")
+        length = re.search(rb"\r\ncontent-length: *(\d+)", head, re.IGNORECASE)
+        remaining = (int(length[1]) if length else 0) - len(body)
+        yield b"".join((method, b" ", rest[len(origin) :], b"\r\n\r\n", body))
+        while remaining > 0:
+            body = client.recv(min(remaining, limits.STORE_RELAY_BYTES))
+            remaining -= len(body)
+            yield body
+        head, body = receive_head(client)
+
+
+def _relay(client: socket.socket, server: socket.socket, read_client: Callable[[], bytes]) -> None:
     """Copy bytes in both directions until either side closes. The library closes connections that are idle or slow."""
     with selectors.PollSelector() as selector:
-        selector.register(one, selectors.EVENT_READ, (one, other))
-        selector.register(other, selectors.EVENT_READ, (other, one))
+        selector.register(client, selectors.EVENT_READ, (read_client, server))
+        selector.register(server, selectors.EVENT_READ, (lambda: server.recv(limits.STORE_RELAY_BYTES), client))
         while True:
             for key, _ in selector.select():
-                source, target = key.data
-                data = source.recv(limits.STORE_RELAY_BYTES)
+                read, target = key.data
+                data = read()
                 if not data:
                     return
                 target.sendall(data)

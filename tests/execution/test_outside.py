@@ -8,9 +8,11 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import ssl
 import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -36,7 +38,7 @@ def open_store(repository: Repository, outside: Outside | None = None) -> Remote
 
 
 @contextlib.contextmanager
-def _server(host: str = "127.0.0.1", redirect: str = "") -> Iterator[tuple[str, list[str]]]:
+def _server(host: str = "127.0.0.1", redirect: str = "", pki: Path | None = None) -> Iterator[tuple[str, list[str]]]:
     """Yield the URL of a server that refuses or redirects everything, and the requests that it has seen."""
     seen: list[str] = []
 
@@ -54,10 +56,14 @@ def _server(host: str = "127.0.0.1", redirect: str = "") -> Iterator[tuple[str, 
             return
 
     with ThreadingHTTPServer((host, 0), Handler) as server:
+        if pki is not None:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(pki / "server.pem", pki / "server.key")
+            server.socket = context.wrap_socket(server.socket, server_side=True)
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:
-            yield f"http://{host}:{server.server_port}", seen
+            yield f"{'https' if pki else 'http'}://{host}:{server.server_port}", seen
         finally:
             server.shutdown()
             thread.join()
@@ -130,6 +136,19 @@ def test_the_superuser_names_an_endpoint_but_not_its_redirects() -> None:
         with pytest.raises(CrateError, match="allowed_networks"):
             _read_repository("s3", url, Outside(), "superuser")
         assert (len(asked), seen) == (1, [])
+
+
+def test_tls_passes_through_the_proxy_and_is_checked(pki: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with _server(pki=pki) as (url, seen):
+        with pytest.raises(CrateError):
+            _read_repository("s3", url, FIRST_ONLY, max_retries=1)
+        assert not seen
+        monkeypatch.setenv("SSL_CERT_FILE", str(pki / "ca.pem"))
+        with pytest.raises(CrateError, match="allowed_networks"):
+            _read_repository("s3", url, Outside(), max_retries=1)
+        with pytest.raises(CrateError, match="403"):
+            _read_repository("s3", url, FIRST_ONLY)
+        assert [request.partition("\n")[0] for request in seen] == ["GET /b/a HTTP/1.1"]
 
 
 def test_the_proxy_of_a_repository_is_checked_too() -> None:

@@ -146,7 +146,6 @@ class Bucket:
             "client_options": {
                 "allow_http": True,
                 "proxy_url": self._proxy.url,
-                **({"pool_max_idle_per_host": "0"} if endpoint.startswith("http://") else {}),
                 "connect_timeout": wait,
                 "timeout": timedelta(seconds=limits.REPOSITORY_REQUEST_S),
             },

@@ -168,8 +168,6 @@ def _client_options(repository: Repository, proxy_url: str) -> dict[str, Any]:
         "allow_http": settings.get("protocol") == "http" or address.startswith("http://"),
         "proxy_url": proxy_url,
     }
-    if options["allow_http"]:
-        options["pool_max_idle_per_host"] = "0"  # The node's proxy carries one plain request on each connection.
     return options
 
 
