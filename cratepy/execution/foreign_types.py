@@ -104,10 +104,13 @@ def decode_column(cells: list[bytes | None], found: ResultColumn, declared: Data
     elif remote.element is not None:
         is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
         element = declared.element if is_json and remote.element.kind == "object" else remote.element
+        for infinite, moment in _finite_cells(remote.element).items() if remote.element.kind in _TIMES else ():
+            size = struct.pack(">i", len(moment))  # It stands before each element.
+            cells = [cell and cell.replace(size + infinite, size + moment) for cell in cells]
         values = [None if cell is None else _array_decoder(element, found.oid, cell[3])(cell) for cell in cells]
     else:
         if remote.kind in _TIMES and not (finite := _finite_cells(remote)).keys().isdisjoint(cells):
-            cells = [finite.get(cell, cell) for cell in cells]
+            cells = [cell and finite.get(cell, cell) for cell in cells]
         values = column_decoder(remote, found.oid, is_binary=True)(cells)
     errors: dict[int, CrateError] = {}
     array = column_of_raw_values(values, declared, errors)
@@ -124,7 +127,7 @@ def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
     return parameter_decoder(element, oid, is_binary=True)
 
 
-def _finite_cells(remote: DataType) -> dict[bytes | None, bytes]:
+def _finite_cells(remote: DataType) -> dict[bytes, bytes]:
     """Return the binary values that stand in for the two infinities."""
     code, bits, last = (">i", 31, _LAST_DAY_MS) if remote.kind == "date" else (">q", 63, _LAST_MS)
     encode = binary_encoder(remote)

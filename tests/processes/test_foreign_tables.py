@@ -127,6 +127,12 @@ def test_pushed_down_work_agrees_with_the_declared_values(request, cluster, node
         node.sql("DROP SCHEMA odd CASCADE")
 
 
+def test_infinite_dates_in_arrays_are_the_first_and_the_last_day(node, link, postgres):
+    postgres.execute("CREATE VIEW far.ends AS SELECT '{-infinity,infinity}'::date[] AS days")
+    link(postgres.info.port, "postgres")
+    assert node.sql("SELECT days[1]::text, days[2]::text FROM near.ends")["rows"] == [["0001-01-01", "9999-12-31"]]
+
+
 def test_a_server_that_is_slow_or_changed_is_told_of(node, link, postgres):
     postgres.execute("CREATE TABLE far.changing AS SELECT 1 AS a, 2 AS b")
     link(postgres.info.port, "postgres")
