@@ -11,6 +11,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from cratepy.model.masking import masked
 from cratepy.model.schema import SettingValue
 
 #: Shown instead of a secret, as in CrateDB.
@@ -119,7 +120,8 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     def shown_settings(self) -> dict[str, SettingValue]:
         """The settings without secrets."""
         known = REPOSITORY_TYPES[self.type]
-        return {name: MASKED if known[name].is_secret else value for name, value in self.settings.items()}
+        shown = {name: MASKED if known[name].is_secret else value for name, value in self.settings.items()}
+        return shown | {name: masked(str(shown[name])) for name in ("endpoint", "url") if name in shown}
 
     @property
     def is_read_only(self) -> bool:

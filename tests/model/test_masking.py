@@ -4,6 +4,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.model.masking import masked, masked_error, split_secrets
+from cratepy.model.repositories import Repository
 
 
 @pytest.mark.parametrize(
@@ -106,3 +107,8 @@ def test_a_secret_is_masked_wherever_the_limit_of_tokens_falls() -> None:
     for before in range(limits.MASKED_TOKENS_MAX - 12, limits.MASKED_TOKENS_MAX + 1):
         for statement in ("CREATE USER u WITH (password /**/ = 'a' || 'hush')", "COPY t FROM 's3://a:hush@b/c'"):
             assert "hush" not in masked("x " * before + statement)
+
+
+def test_the_address_of_a_repository_is_shown_without_its_login() -> None:
+    repository = Repository(name="r", type="url", settings={"url": "https://ann:hush@h/r"})
+    assert repository.shown_settings == {"url": "https://********@h/r"}

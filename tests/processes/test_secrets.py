@@ -5,6 +5,7 @@ import re
 import socket
 
 import psycopg
+import pytest
 
 from demo.processes import SqlError
 
@@ -68,3 +69,16 @@ def test_a_view_does_not_show_the_credentials_of_its_files(cluster, tmp_path):
     node.sql("DROP VIEW with_key")
     query = f"SELECT * FROM read_csv('{file}', secret_key => '********')"
     assert shown == [[query, query, f" {query};"]]
+
+
+def test_only_the_superuser_subscribes_to_the_own_machine(cluster):
+    """The publisher would trust ``crate`` from there, and give an administrator all rows."""
+    node = cluster.nodes[0]
+    node.sql("CREATE USER copier")
+    node.sql("GRANT AL TO copier")
+    with psycopg.connect(node.dsn, autocommit=True) as connection:
+        connection.execute("SET SESSION AUTHORIZATION copier")
+        address = f"crate://127.0.0.1:{node.psql_port}?user=crate"
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="allow_local"):
+            connection.execute(f"CREATE SUBSCRIPTION own CONNECTION '{address}' PUBLICATION p")
+    node.sql("DROP USER copier")
