@@ -1,4 +1,4 @@
-"""Doubling the size of a statement may double what is made of it, but never square it, whatever is nested or listed.
+"""Doubling the size of a statement multiplies its cost by a small factor, whatever is nested or listed.
 
 The work is counted in Python calls and in the sizes of the plan, the engine's SQL and the engine's plan. Some walks
 visit an expression once for each level above it, so calls may grow with the square of the nesting, which is bounded.
@@ -25,8 +25,29 @@ from tests.costs.constructs import INHERENTLY_EXPONENTIAL, LISTS, NESTED_EXPRESS
 from tests.costs.measuring import CONTEXT, compile_query, count_calls, measure
 
 CONSTRUCTS: Final = NESTED_EXPRESSIONS | NESTED_QUERIES | LISTS
-#: Each level of these names all levels before it, so their plans grow with the square of their size.
-QUADRATIC: Final = frozenset({"join using list", "nested correlation", "not in subqueries", "integers in unions"})
+#: Each level of these repeats the columns or filters of the levels before it, so their plans grow with the square.
+QUADRATIC: Final = frozenset(
+    {
+        "join list",
+        "join using list",
+        "correlated list",
+        "nested correlation",
+        "not in subqueries",
+        "integers in unions",
+        "doubling in unions",
+    }
+)
+#: Each level of these nests so deeply that 28 of them are too many.
+DEEP: Final = frozenset({"set operations", "subqueries in rows", "nested correlation"})
+
+
+def _smaller_size(name: str, *, is_long: bool) -> int:
+    """Small operands and filters are copied, so the first levels do grow quickly. The short form starts above them."""
+    if not is_long:
+        return 9 if name == "doubling with filters" else 6
+    if name in DEEP:
+        return 10
+    return 32 if name in LISTS and name not in QUADRATIC else 14
 
 
 @pytest.fixture(scope="module")
@@ -39,9 +60,8 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
 
 @pytest.mark.parametrize("name", CONSTRUCTS)
 def test_costs_grow_with_the_statement(name: str, engine: Engine, request: pytest.FixtureRequest) -> None:
-    """Small operands are copied, so the first levels do grow quickly. The short form starts right above them."""
     is_long = request.config.getoption("--long")
-    size = (32 if name in LISTS and name not in QUADRATIC else 14) if is_long else 9 if "filters" in name else 6
+    size = _smaller_size(name, is_long=is_long)
     for nodes in (1, 3) if is_long else (1,):
         small, large = (measure(CONSTRUCTS[name](n), engine, nodes=nodes) for n in (size, 2 * size))
         for kind, cost in large.items():
