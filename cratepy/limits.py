@@ -213,6 +213,8 @@ KERNEL_BATCH_BYTES_MAX: Final = 256 * MIB
 KERNEL_BATCH_MEMORY_FRACTION: Final = 8
 #: A kernel gets its arguments in slices that fit this many times into the limit of a batch.
 KERNEL_ARGUMENT_COPIES: Final = 8
+#: So many batches of wide rows are on their way at once; together they keep to the limit of one batch.
+WIDE_BATCHES_HELD: Final = 8
 #: Bytes of one value that a function or a cast makes: more than a request can bring. On a small node the limit is
 #: this fraction of its memory.
 VALUE_BYTES_MAX: Final = 128 * MIB
@@ -220,9 +222,11 @@ VALUE_MEMORY_FRACTION: Final = 16
 #: Smaller values, and smaller batches of results, are made without a look at the memory of the node.
 LARGE_VALUE_BYTES: Final = 16 * KIB
 LARGE_BATCH_BYTES: Final = MIB
+#: A batch whose rows are wider than this is large however short it is.
+WIDE_ROW_BYTES: Final = 2 * KIB
 #: Larger ones are refused if this many copies of them would fill more than this share of the node's memory.
 RESULT_COPIES: Final = 3
-LARGE_VALUES_MEMORY_SHARE: Final = 0.85
+LARGE_VALUES_MEMORY_SHARE: Final = 0.75
 #: The memory of the process is measured again, in some 20 µs, when so many bytes were reserved for large values.
 MEMORY_MEASURE_BYTES: Final = 16 * MIB
 #: Bytes that functions may process for one constant, or for a few rows, on the event loop: some milliseconds of work.

@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.functions.result_sizes import reserve
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_schema, to_arrow
 from cratepy.model.relations import OutputColumn
@@ -25,6 +26,8 @@ _INLINE_BYTES: Final = 12
 _SLACK: Final = 1.5
 #: A batch whose buffers are no bigger is weighed and sent as it is: looking closer costs more (50 µs) than the bytes.
 _SMALL_BYTES: Final = 8 * limits.KIB
+#: A small Python object with its place in a list.
+_OBJECT_BYTES: Final = 40
 
 
 def batch_bytes(batch: pa.RecordBatch) -> int:
@@ -33,6 +36,13 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
     if held <= _SMALL_BYTES:
         return held
     return sum(array_bytes(column) for column in batch.columns)
+
+
+def reserve_for_rows(name: str, batch: pa.RecordBatch) -> None:
+    """Raise CircuitBreaking if the node has no room to keep the rows of the batch as Python objects."""
+    size = batch_bytes(batch) + _OBJECT_BYTES * batch.num_rows * batch.num_columns
+    if size >= limits.LARGE_VALUE_BYTES:
+        reserve(name, size)
 
 
 def copied_bytes(array: pa.Array) -> int:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, assert_never
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, few_rows, rows_of_batch
 from cratepy.execution.rows.unnested_arrays import unnested_arrays
@@ -64,6 +65,8 @@ class Ran:
         if self.rows is not None:
             return self.rows
         assert self.batches is not None, "not answered"
+        for batch in self.batches:
+            reserve_for_rows("the rows of the result", batch)
         return [row for batch in self.batches for row in rows_of_batch(batch, columns)]
 
 

@@ -7,7 +7,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from cratepy.functions import json_documents as documents
+from cratepy.functions.growth import parsed_bytes
 from cratepy.functions.json_documents import document_of, expect, sql_value
+from cratepy.functions.result_sizes import check_result
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.tables import Columns, Row, TableFunctionDeclaration
 from cratepy.model.canonical_texts import jsonb_text
@@ -87,6 +89,7 @@ def _table(
     name: str, kind: DataType, columns: Columns, parts: Callable[[Any], Iterable[Row]]
 ) -> TableFunctionDeclaration:
     def rows(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+        check_result(f"{kind.name}_{name}", 0, work_bytes=parsed_bytes(values[0]))
         for row in () if values[0] is None else parts(document_of(values[0], kind)):
             yield tuple(sql_value(part, of, is_jsonb=kind == JSONB) for part, (_, of) in zip(row, columns, strict=True))
 

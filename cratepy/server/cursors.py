@@ -12,6 +12,7 @@ from typing import Any
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CursorIsForwardOnly
+from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.results import Result
 from cratepy.model.arrow import from_arrow
 from cratepy.model.plan import FetchPlan
@@ -142,6 +143,7 @@ class Cursor:
             if batch is None:
                 self._is_drained = True
                 return
+            reserve_for_rows("the rows of a cursor", batch)
             self._keep(batch_rows(batch, self.columns))
 
     def _keep(self, rows: Iterable[Row]) -> None:

@@ -7,6 +7,7 @@ at refusals of fragments that would succeed without the checks.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -14,12 +15,16 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
+from cratepy import limits, machine
 from cratepy.errors import CircuitBreaking, CrateError
+from cratepy.execution.distributed.subqueries import _subquery_value
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.execution.engine.kernels import Notes
 from cratepy.execution.engine.partitioning import take
+from cratepy.execution.results import Result
+from cratepy.execution.rows.executor import RowInput, few_rows
+from cratepy.execution.writes.row_expressions import evaluate
 from cratepy.functions.growth import has_variable_size
 from cratepy.functions.registry import SCALARS
 from cratepy.functions.result_sizes import batch_bytes_max
@@ -38,9 +43,11 @@ from cratepy.model.relations import (
     WindowCalculation,
 )
 from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, INTERVAL, TEXT, TIMESTAMP, array_of
+from cratepy.server.cursors import Cursor
+from cratepy.server.slices import rows_per_slice
 from tests.costs.allocations import small_node
 from tests.costs.test_function_sizes import calls_of
-from tests.execution.engine.tables import CONTEXT, aggregate, call, item, lit
+from tests.execution.engine.tables import CONTEXT, aggregate, call, cast, item, lit
 
 ROWS = 200
 TEXT_BYTES = 10_000
@@ -114,6 +121,13 @@ def test_a_large_constant_makes_the_batches_short(engine: Engine) -> None:
         assert_small_batches(run(engine, Project(LEAF, (item(3, expression),)), numbers(ROWS)))
 
 
+def test_many_short_batches_of_wide_rows_stop_at_a_full_node(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 7 * limits.MIB)
+    joined = call("op_||", lit("x" * TEXT_BYTES, TEXT), cast(N, TEXT), result=TEXT)
+    with pytest.raises(CircuitBreaking, match=r"memory\.limit"):
+        run(engine, Project(LEAF, (item(3, joined),)), numbers(ROWS))
+
+
 def test_doubling_a_text_in_the_engine_ends_at_the_limit(engine: Engine) -> None:
     relation: Relation = LEAF
     text = S
@@ -162,6 +176,41 @@ def test_a_join_repeats_a_long_array_in_short_batches(engine: Engine) -> None:
     columns = (OutputColumn(5, "a", array_of(BIGINT)),)
     joined = Join(kind="cross", left=ExchangeInput(1, columns), right=LEAF, condition=None)
     assert_small_batches(run(engine, joined, rows_input(columns, [(list(range(2_000)),)]), numbers(ROWS)))
+
+
+def test_a_join_repeats_a_gathered_array_in_short_batches(engine: Engine) -> None:
+    other = (OutputColumn(5, "s", TEXT), OutputColumn(6, "n", INTEGER))
+    array = item(7, aggregate("array_agg", Column(6, "n", INTEGER), result=array_of(INTEGER)))
+    joined = Join(kind="cross", left=Aggregation(ExchangeInput(1, other), (), (array,)), right=LEAF, condition=None)
+    given = rows_input(other, [("a", number) for number in range(5_000)])
+    assert_small_batches(run(engine, joined, given, numbers(ROWS)))
+
+
+def test_a_write_counts_a_shared_text_for_each_row(engine: Engine) -> None:
+    constant = item(3, lit("x" * 100_000, TEXT))
+    assert len(evaluate(engine, (constant,), {}, 5, CONTEXT, {})[0]) == 5
+    with pytest.raises(CircuitBreaking, match="the values of a write"):
+        evaluate(engine, (item(3, S),), {1: shared_texts(1_000).partitions[0][0].column(0)}, 1_000, CONTEXT, {})
+
+
+def test_a_row_that_repeats_a_long_text_is_refused() -> None:
+    (batch,) = shared_texts(1).partitions[0]
+    with pytest.raises(CircuitBreaking, match="a row of the result"):
+        rows_per_slice(pa.record_batch([batch.column(0)] * 200, [str(place) for place in range(200)]), limits.MIB)
+    repeated = Project(LEAF, tuple(item(10 + place, S) for place in range(50)))
+    assert few_rows(repeated, [RowInput(COLUMNS, [("a", 1)])], CONTEXT) == [("a",) * 50]
+    assert few_rows(repeated, [RowInput(COLUMNS, [("a" * 100_000, 1)])], CONTEXT) is None
+
+
+def test_a_cursor_and_a_subquery_keep_only_rows_that_fit() -> None:
+    def result() -> Result:
+        return Result(columns=COLUMNS, batches=shared_texts(1_000).partitions[0])
+
+    cursor = Cursor(result(), job_id="job", is_scrollable=True, is_holdable=False)
+    with pytest.raises(CircuitBreaking, match="the rows of a cursor"):
+        trio.run(cursor._read, 1)
+    with pytest.raises(CircuitBreaking, match="the result of a subquery"):
+        trio.run(_subquery_value, SimpleNamespace(kind="array"), result())
 
 
 def test_a_series_in_the_select_list_ends_with_its_limit(engine: Engine) -> None:

@@ -9,6 +9,7 @@ import msgspec
 
 from cratepy.errors import CardinalityViolation
 from cratepy.execution.access.materialized_rows import MaterializedRows
+from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.results import Result
 from cratepy.model.arrow import from_arrow
@@ -54,6 +55,7 @@ async def _subquery_value(subplan: SubPlan, result: Result) -> Any:
     while (batch := await result.receive()) is not None:
         if subplan.kind == "exists":
             return True
+        reserve_for_rows("the result of a subquery", batch)
         values.extend(from_arrow(batch.column(0), result.columns[0].type))
         if subplan.kind == "scalar" and len(values) > 1:
             raise CardinalityViolation("Subquery returned more than 1 row when it shouldn't.")

@@ -7,28 +7,34 @@ Such a batch is small until a function copies it, so sizes here count the bytes 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
-from cratepy.execution.batches import copied_bytes
+from cratepy.execution.batches import copied_bytes, widest_row_bytes
 from cratepy.functions.kernel_results import numbers
 from cratepy.functions.result_sizes import batch_bytes_max, check_result, reserve
 from cratepy.model import compute as pc
+
+#: The rows of a batch in the last attempt at a fragment.
+NARROWEST_BATCH_ROWS: Final = 4
 
 
 class BatchTooLarge(Exception):
     """A function would make too much of one batch. The engine starts the fragment again with shorter batches."""
 
 
-def check_batch(size: int, *, allowed_bytes: int = 0) -> None:
-    """Raise BatchTooLarge if a function may not make ``size`` bytes of one batch; ``allowed_bytes`` raises the limit."""
+def check_batch(size: int, *, rows: int | None = None, allowed_bytes: int = 0) -> None:
+    """Raise BatchTooLarge if a function may not make ``size`` bytes of one batch; ``allowed_bytes`` raises the limit.
+
+    Short batches of wide ``rows`` count as large, because the caller of the engine may collect many of them.
+    """
     if size > max(batch_bytes_max(), allowed_bytes):
         raise BatchTooLarge(f"{size} bytes")
-    if size >= limits.LARGE_BATCH_BYTES:
+    if _is_large(size, rows):
         try:
             reserve("a batch of rows", size)
         except CircuitBreaking as error:
@@ -40,7 +46,9 @@ def limit_batch_rows(batch_rows: int, row_bytes: int) -> int:
 
     It repeats constants, the rows of a join and the input of unnest in places that no kernel sees.
     """
-    return max(1, min(batch_rows, batch_bytes_max() // max(2 * row_bytes, 1)))
+    fitting = max(1, batch_bytes_max() // max(limits.WIDE_BATCHES_HELD * row_bytes, 1))
+    # Sessions of the engine are kept by the length of their batches, so there should be few lengths.
+    return min(batch_rows, 1 << (fitting.bit_length() - 1))
 
 
 def with_batch_check(kernel: Callable[..., Any], arguments: Sequence[Any], result: Any) -> Callable[..., Any]:
@@ -59,8 +67,8 @@ def with_batch_check(kernel: Callable[..., Any], arguments: Sequence[Any], resul
             pieces.append(kernel(*piece))
             if has_large_result:
                 size += copied_bytes(pieces[-1])
-                if size >= limits.LARGE_BATCH_BYTES:
-                    check_batch(size, allowed_bytes=_gathered_bytes(arrays))
+                if _is_large(size, len(arrays[0])):
+                    check_batch(size, rows=len(arrays[0]), allowed_bytes=_gathered_bytes(arrays))
         return pieces[0] if len(pieces) == 1 else pa.concat_arrays(pieces)
 
     return checked
@@ -77,7 +85,7 @@ def make_operand_check(name: str, *, operands: int, constant_bytes: int) -> Call
         size = operands * copied_bytes(texts) + constant_bytes * len(texts)
         if len(texts) == 1 and size > batch_bytes_max():
             check_result(name, size)  # Shorter batches would not help.
-        check_batch(size)
+        check_batch(size, rows=len(texts))
         return texts
 
     return check
@@ -89,6 +97,17 @@ def check_repeated_lists(lists: pa.Array, *sets: pa.Array) -> pa.Array:
     if elements := int(lengths.sum()):
         check_batch(int(lengths @ np.maximum.reduce(counts)) * copied_bytes(lists) // elements)
     return lists
+
+
+def check_repeated_row(columns: Sequence[pa.Array], batch_rows: int) -> None:
+    """Raise BatchTooLarge if a join may not fill a batch of ``batch_rows`` rows with the widest of these rows."""
+    widest = widest_row_bytes(pa.record_batch(list(columns), [str(place) for place in range(len(columns))]))
+    if batch_rows > NARROWEST_BATCH_ROWS and widest * batch_rows > batch_bytes_max():
+        raise BatchTooLarge(f"{batch_rows} rows of {widest} bytes")
+
+
+def _is_large(size: int, rows: int | None) -> bool:
+    return size >= limits.LARGE_BATCH_BYTES or (rows is not None and size > rows * limits.WIDE_ROW_BYTES)
 
 
 def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Iterator[Sequence[pa.Array]]:

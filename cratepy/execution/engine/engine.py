@@ -329,6 +329,7 @@ class Engine:
             memory_bytes=memory_bytes,
             has_own_pool=memory_bytes < self._memory_bytes,
         )
+        notes.batch_rows = kind.batch_rows
         session = self._sessions.take(kind)
         for kernel in text.kernels:
             session.register_udf(kernel)

@@ -53,7 +53,7 @@ from cratepy.execution.engine.repetition import (
     compared_constants,
     shielded,
 )
-from cratepy.execution.engine.text_copies import TextCopy, describe_copy, has_unknown_size, is_copying
+from cratepy.execution.engine.text_copies import TextCopy, describe_copy, is_copying
 from cratepy.functions import failing
 from cratepy.functions.cast_kernels import cast_kernel, cast_name
 from cratepy.functions.casts import convert, tried
@@ -625,7 +625,7 @@ def _copied_arguments(call: Call, text: Text) -> list[str]:
     for argument in call.arguments:
         text.text_copy = copy if is_copying(argument) else None
         sql = render(argument, text)
-        rendered.append(check_copy(sql, call.function, copy, text) if has_unknown_size(argument) else sql)
+        rendered.append(check_copy(sql, call.function, copy, text) if copy.needs_check(argument) else sql)
     text.text_copy = outer
     return rendered
 

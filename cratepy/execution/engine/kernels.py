@@ -37,11 +37,13 @@ _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 class Notes:
     """What a fragment's kernels and its owner tell each other: the first error, and whether to stop."""
 
-    __slots__ = ("_stop", "error", "rows_in_python")
+    __slots__ = ("_stop", "batch_rows", "error", "rows_in_python")
 
     def __init__(self) -> None:
         self.error: CrateError | None = None
         self._stop = threading.Event()
+        #: The rows of a batch in the current attempt at the fragment.
+        self.batch_rows = 0
         #: By function how many rows were computed one by one.
         self.rows_in_python: Counter[str] = Counter()
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
+from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.sessions import SessionKind, Way
 from cratepy.execution.engine.trees import nodes
@@ -18,7 +19,7 @@ ONE_PARTITION_ROWS_MAX: Final = 16_384
 BATCH_ROWS: Final = 8_192
 #: Fewer batches wake threads less often, and each of a streamed input takes the interpreter's lock.
 LONG_BATCH_ROWS: Final = 32_768
-NARROW_BATCH_ROWS: Final = {Way.NARROW: 128, Way.NARROWEST: 4}
+NARROW_BATCH_ROWS: Final = {Way.NARROW: 128, Way.NARROWEST: NARROWEST_BATCH_ROWS}
 #: Partitions for each thread of a fragment with a join. The task that has built a hash table wakes those that wait for it, and the last of
 #: them waits for the same thread (tokio's LIFO slot, which no other may steal from). With one each, a thread would idle.
 _JOIN_PARTITIONS: Final = 2

@@ -19,7 +19,9 @@ from typing import Final, assert_never
 import numpy as np
 import pyarrow as pa
 
+from cratepy.execution.engine.batch_sizes import check_repeated_row
 from cratepy.execution.engine.expressions import Text
+from cratepy.execution.engine.trees import nodes
 from cratepy.functions.evaluate import subexpressions
 from cratepy.model.arrow import arrow_type
 from cratepy.model.expressions import Call, Column, Expression, Literal, conjuncts
@@ -86,6 +88,34 @@ class JoinGuard:
         return 0 if math.isinf(smaller) else int(_PAIRS_MAX // max(smaller, 1))
 
     def checks(self, join: Join) -> Checks:
+        checks = self._stop_checks(join)
+        left, right = self._with_array_check(checks.left, join.left), self._with_array_check(checks.right, join.right)
+        return Checks(left, right, checks.pairs)
+
+    def _with_array_check(self, check: str | None, side: Relation) -> str | None:
+        """Add the check that computed arrays are small enough to be copied into every row of a batch.
+
+        The size of stored arrays is known before the fragment starts, and has already shortened its batches.
+        """
+        arrays = [column for column in output_columns(side) if column.type.kind == "array"]
+        if not arrays:
+            return check
+        read = {column.id for node in nodes(side) if isinstance(node, ExchangeInput) for column in node.columns}
+        if not (computed := [column for column in arrays if column.id not in read]):
+            return check
+        notes, types = self._text.notes, [arrow_type(column.type) for column in computed]
+
+        def kernel(*lists: pa.Array) -> pa.Array:
+            check_repeated_row(lists, notes.batch_rows)
+            return _always_true(*lists)
+
+        name = self._text.kernel(
+            ("arrays", *types), lambda: kernel, types, pa.bool_(), is_volatile=True, checks_sizes=True
+        )
+        own = f"{name}({', '.join(f'c{column.id}' for column in computed)})"
+        return own if check is None else f"{check} AND {own}"
+
+    def _stop_checks(self, join: Join) -> Checks:
         left, right = output_columns(join.left), output_columns(join.right)
         if join.follows_key:
             return Checks()

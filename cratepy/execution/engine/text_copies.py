@@ -7,6 +7,7 @@ a check, not each level: the engine needs time exponential in the depth of neste
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from cratepy.functions.evaluate import has_columns, is_volatile
 from cratepy.functions.growth import COPYING_IN_ENGINE, has_variable_size
@@ -14,7 +15,9 @@ from cratepy.model.expressions import Call, Cast, Expression
 from cratepy.records import dataclass
 
 #: A number or a time as text.
-_SHORT_TEXT_BYTES = 32
+_SHORT_TEXT_BYTES: Final = 32
+#: With so many known bytes in each row, an expression gets a check even if all its operands are numbers.
+_LONG_CONSTANTS_BYTES: Final = 1_024
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,12 @@ class TextCopy:
     operands: int
     constant_bytes: int
 
+    def needs_check(self, argument: Expression) -> bool:
+        """Return True if this argument of one of the expression's calls has to pass the check."""
+        if self.operands or self.constant_bytes < _LONG_CONSTANTS_BYTES:
+            return _has_unknown_size(argument)
+        return argument.type.kind == "text" and not _is_constant(argument) and not is_copying(argument)
+
 
 def is_copying(expression: Expression) -> bool:
     """Return True if the expression is a call that copies texts, and that is computed for each row."""
@@ -31,8 +40,7 @@ def is_copying(expression: Expression) -> bool:
     return is_call and expression.type.kind == "text" and not _is_constant(expression)
 
 
-def has_unknown_size(argument: Expression) -> bool:
-    """Return True if an argument of a copying function needs the check."""
+def _has_unknown_size(argument: Expression) -> bool:
     is_number = isinstance(argument, Cast) and not has_variable_size(argument.argument.type)
     if is_number and argument.type.length is None:
         return False
@@ -47,7 +55,7 @@ def describe_copy(call: Call, constant_bytes: Callable[[Expression], int]) -> Te
         part = waiting.pop()
         if isinstance(part, Call) and is_copying(part):
             waiting.extend(part.arguments)
-        elif has_unknown_size(part):
+        elif _has_unknown_size(part):
             operands += 1
         else:
             known += constant_bytes(part) if _is_constant(part) else _SHORT_TEXT_BYTES

@@ -11,12 +11,11 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.functions.result_sizes import batch_bytes_max, check_result
 from cratepy.model import compute as pc
 
 _VALUE_BYTES: Final = 8
-#: Batches that are decoded, converted or waiting at the same time.
-_BATCHES_HELD: Final = 8
 
 
 def dictionary_columns(metadata: Any) -> list[str]:
@@ -32,7 +31,7 @@ def choose_batch_rows(
 
     ``dictionaries`` is a second reader of the file, which reads :func:`dictionary_columns` as dictionaries.
     """
-    batch_bytes, widest = batch_bytes_max() // _BATCHES_HELD, 1
+    batch_bytes, widest = batch_bytes_max() // limits.WIDE_BATCHES_HELD, 1
     for number in groups:
         group, size = parquet.metadata.row_group(number), 0
         for chunk in map(group.column, range(group.num_columns)):

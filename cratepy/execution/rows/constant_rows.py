@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from cratepy import limits
 from cratepy.execution.engine.constants import constant_values
 from cratepy.execution.rows.executor import as_given_back, is_plain
+from cratepy.functions.growth import value_bytes
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.expressions import Cast, Expression, Literal, Parameter
@@ -41,6 +43,8 @@ def constant_row(relation: Relation, context: StatementContext) -> tuple[Any, ..
         row = call_on_event_loop(constant_values, expressions, context)
     except TooLargeForEventLoop:
         return None
+    if len(row) > len(context.parameters) > 0 and sum(map(value_bytes, row)) > limits.INLINE_VALUE_BYTES:
+        return None  # A large parameter is selected several times; the general path checks the size of the row.
     return tuple(
         [
             value if is_plain(value, expression.type.kind) else as_given_back([value], expression.type)[0]

@@ -20,8 +20,9 @@ from cratepy.execution.engine.constants import constant_values
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import encoded, weighed
 from cratepy.functions.evaluate import subexpressions, value_of
+from cratepy.functions.growth import value_bytes
 from cratepy.functions.registry import declaration_of
-from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
+from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop, check_result
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import from_arrow
@@ -231,6 +232,9 @@ def _kept(rows: Rows, condition: Expression, columns: Sequence[OutputColumn], co
 def _projected(rows: Rows, items: Sequence[Item], columns: Sequence[OutputColumn], context: StatementContext) -> Rows:
     places = {column.id: i for i, column in enumerate(columns)}
     picked = [places[item.expression.id] for item in items if isinstance(item.expression, Column)]
+    if len(picked) > len(columns):
+        # A value that is selected many times is one object here, but many texts in the reply.
+        check_result("the select list", 0, work_bytes=sum(value_bytes(row[place]) for row in rows for place in picked))
     if len(picked) == len(items):
         return [tuple([row[place] for place in picked]) for row in rows]
     named = list(_named(rows, columns))

@@ -12,12 +12,14 @@ from typing import TypeVar, TypeVarTuple
 import pyarrow as pa
 import trio
 
+from cratepy import limits
 from cratepy.errors import CrateError, FunctionUnknown, ScriptStopped, VersionConflict
+from cratepy.execution.batches import copied_bytes
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.substitution import mapped
 from cratepy.functions.evaluate import subexpressions
 from cratepy.functions.registry import resolve
-from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
+from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop, reserve
 from cratepy.model.arrow import arrow_type
 from cratepy.model.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan import StatementContext
@@ -95,7 +97,13 @@ def evaluate(
         # A batch must have a column to have rows.
         arrays, fields = [pa.nulls(count, pa.int64())], [pa.field("c0", pa.int64())]
     batch = pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
-    pieces = list(_halved(engine, items, batch, context, errors, 0))
+    pieces, size = [], 0
+    for piece in _halved(engine, items, batch, context, errors, 0):
+        pieces.append(piece)
+        # Rows may share their texts here, but each is written with a copy of its own.
+        size += sum(map(copied_bytes, piece.columns))
+        if size >= limits.LARGE_BATCH_BYTES:
+            reserve("the values of a write", size)
     columns_out = []
     for position in range(len(items)):
         chunks = [piece.column(position) for piece in pieces]

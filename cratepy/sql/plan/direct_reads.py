@@ -75,6 +75,8 @@ _INDEX_FUNCTIONS: Final = frozenset({"match", "knn_match"})
 #: Values of some key columns, by source, that a row must have together.
 Assignment = dict[str, Expression]
 
+_REPEATED_COLUMNS_MAX: Final = 2
+
 
 @dataclass(frozen=True, slots=True)
 class KeySet:
@@ -150,7 +152,8 @@ def _over(operator: Project | Sort | Limit, child: Relation) -> Relation:
         return with_children(operator, [child])
     chosen = {item.expression.id: item for item in operator.items if isinstance(item.expression, Column)}
     match child:
-        case KeyRead(filter=None):
+        # The read makes a copy of a value for each time that it is named, where a projection checks the size.
+        case KeyRead(filter=None) if len(operator.items) <= len(chosen) + _REPEATED_COLUMNS_MAX:
             stored = {column.id: column for column in child.columns}
             taken = [(item, stored[column]) for item in operator.items for column in columns_of(item.expression)]
             columns = tuple(ScanColumn(item.id, item.name, column.type, column.source) for item, column in taken)
