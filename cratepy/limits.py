@@ -225,8 +225,9 @@ LARGE_BATCH_BYTES: Final = MIB
 #: A batch whose rows are wider than this is large however short it is.
 WIDE_ROW_BYTES: Final = 2 * KIB
 #: Larger ones are refused if this many copies of them would fill more than this share of the node's memory.
+#: Ten large ordinary queries at once fill 84 % of a node of 2 GiB, and must not be refused.
 RESULT_COPIES: Final = 3
-LARGE_VALUES_MEMORY_SHARE: Final = 0.75
+LARGE_VALUES_MEMORY_SHARE: Final = 0.9
 #: The memory of the process is measured again, in some 20 µs, when so many bytes were reserved for large values.
 MEMORY_MEASURE_BYTES: Final = 16 * MIB
 #: Bytes that functions may process for one constant, or for a few rows, on the event loop: some milliseconds of work.

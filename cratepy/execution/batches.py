@@ -38,11 +38,15 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
     return sum(array_bytes(column) for column in batch.columns)
 
 
-def reserve_for_rows(name: str, batch: pa.RecordBatch) -> None:
-    """Raise CircuitBreaking if the node has no room to keep the rows of the batch as Python objects."""
+def reserve_for_rows(name: str, batch: pa.RecordBatch, *, kept_bytes: int = 0) -> int:
+    """Return the bytes of the rows as Python objects. Raises CircuitBreaking if the node has no room for them.
+
+    ``kept_bytes`` are earlier rows that the caller will copy again, so that room has to be left for them too.
+    """
     size = batch_bytes(batch) + _OBJECT_BYTES * batch.num_rows * batch.num_columns
     if size >= limits.LARGE_VALUE_BYTES:
-        reserve(name, size)
+        reserve(name, size, work_bytes=kept_bytes)
+    return size
 
 
 def copied_bytes(array: pa.Array) -> int:

@@ -52,10 +52,11 @@ async def _subquery_value(subplan: SubPlan, result: Result) -> Any:
     """What the subquery says, as in Apply; any, all and array give a list. Raises CardinalityViolation."""
     assert result.columns is not None
     values: list[Any] = []
+    size = 0
     while (batch := await result.receive()) is not None:
         if subplan.kind == "exists":
             return True
-        reserve_for_rows("the result of a subquery", batch)
+        size += reserve_for_rows("the result of a subquery", batch, kept_bytes=size)
         values.extend(from_arrow(batch.column(0), result.columns[0].type))
         if subplan.kind == "scalar" and len(values) > 1:
             raise CardinalityViolation("Subquery returned more than 1 row when it shouldn't.")
