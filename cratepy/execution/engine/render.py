@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import field, replace
 from typing import Final, assert_never
 
@@ -40,6 +40,7 @@ from cratepy.execution.engine.expressions import (
 from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.trees import (
+    column_ids,
     column_of,
     key_columns,
     largest_id,
@@ -48,7 +49,7 @@ from cratepy.execution.engine.trees import (
     with_key_columns,
     with_order_columns,
 )
-from cratepy.execution.engine.window_groups import group_by_sort
+from cratepy.execution.engine.window_groups import group_by_sort, sort_expressions
 from cratepy.execution.engine.window_memory import input_check
 from cratepy.functions.engine_casts import arrow_cast
 from cratepy.functions.evaluate import NO_COLUMNS, value_of
@@ -200,10 +201,12 @@ class Renderer:
 
     def _hide_order(self, select: _Select) -> _Select:
         """Returns a block with the same rows, in which the engine sees no order and into which it moves no sort."""
-        if not select.exposes_order and not select.is_limited:
-            return select
+        return self._hide(select, set()) if select.exposes_order or select.is_limited else select
+
+    def _hide(self, select: _Select, keys: set[int]) -> _Select:
+        """Passes all columns through ``opaque``. Of the columns ``keys`` the engine cannot even tell that they are constant."""
         select = self._wrapped(select)
-        source = f"(SELECT {', '.join(_opaque_columns(select)) or '1 AS none'} FROM {select.source}) AS {self._alias()}"
+        source = f"(SELECT {', '.join(_opaque_columns(select, keys)) or '1 AS none'} FROM {select.source}) AS {self._alias()}"
         return replace(select, source=source, exposes_order=False)
 
     def _unordered(self, select: _Select) -> _Select:
@@ -230,7 +233,8 @@ class Renderer:
         The engine drops the sort of a subquery unless it has a LIMIT or an operator requires it, as a window does. A huge
         LIMIT would keep it too, but the engine cannot spill a sort with a limit.
         """
-        rows = self._wrapped(self._hide_order(replace(select, offset=0)))
+        rows = self._wrapped(replace(select, offset=0))
+        rows = self._hide(rows, column_ids(key.expression for key in rows.order))
         number = f"c{next(self._column_ids)}"
         shown = _opaque_columns(rows)
         shown.append(f"row_number() OVER (ORDER BY {sort_keys(rows.order, self._text)}) AS {number}")
@@ -262,7 +266,7 @@ class Renderer:
             case Join():
                 return self._join(relation)
             case Sort():
-                return self._sort(self._sort_input(relation.child), relation.keys)
+                return self._sort(self._sort_input(relation.child, relation.keys), relation.keys)
             case Limit():
                 return self._limit(self._select(relation.child), relation)
             case SetOperation():
@@ -274,14 +278,19 @@ class Renderer:
             case _:
                 assert_never(relation)
 
-    def _sort_input(self, relation: Relation) -> _Select:
-        """Renders the input of an operator that sorts.
+    def _sort_input(self, relation: Relation, keys: Iterable[SortKey]) -> _Select:
+        """Renders the input of a sort, without an order of its own.
 
-        The engine would move the sort into joins and unions, drop it where a key is constant, and refuse its own plan.
+        The engine would move the sort into joins and unions, drop it where a key is constant, and then refuse its own plan.
         """
         select = self._select(relation)
-        select.exposes_order |= any(isinstance(node, Join | SetOperation) for node in nodes(relation))
-        return select
+        if not select.is_limited:
+            select.order = ()
+        while isinstance(relation, Filter | Project | ProjectSet | Sort):
+            relation = relation.child
+        if not isinstance(relation, ExchangeInput | Aggregation):
+            select = self._hide(select, column_ids(key.expression for key in keys))
+        return replace(select, order=())
 
     def _filter(self, select: _Select, predicate: Expression) -> _Select:
         select = self._hide_order(select)
@@ -311,7 +320,6 @@ class Renderer:
         return replace(select, items=items, columns=columns)
 
     def _sort(self, select: _Select, keys: tuple[SortKey, ...]) -> _Select:
-        select = self._unordered(select)
         if select.items is not None:
             select = self._wrapped(select)
         select.order = keys
@@ -337,8 +345,10 @@ class Renderer:
 
     def _aggregation(self, relation: Aggregation) -> _Select:
         relation = with_order_columns(relation, self._column_ids)
-        is_sorted = any(isinstance(i.expression, Aggregate) and i.expression.order_by for i in relation.aggregates)
-        child = self._unordered(self._sort_input(relation.child) if is_sorted else self._select(relation.child))
+        order = [
+            key for i in relation.aggregates if isinstance(i.expression, Aggregate) for key in i.expression.order_by
+        ]
+        child = self._sort_input(relation.child, order) if order else self._unordered(self._select(relation.child))
         if child.items is not None:
             child = self._wrapped(child)
         if not relation.keys and any(isinstance(n, Aggregation) and not n.keys for n in nodes(relation.child)):
@@ -369,13 +379,15 @@ class Renderer:
         """Renders one SELECT for each sort that the windows need."""
         columns = output_columns(relation)
         relation = with_key_columns(relation, self._column_ids)
-        rows = self._wrapped(self._hide_order(self._sort_input(relation.child)))
+        rows = self._wrapped(self._select(relation.child))
+        groups = group_by_sort(relation.items, rows.order)
+        rows = self._hide(rows, column_ids(key for group in groups for key in sort_expressions(group)))
         source, shown = rows.source, _opaque_columns(rows)
         if check := input_check(relation, self._guard.rows_max(relation.child), self._text):
             # Below the limit it would count rows that filters and joins drop.
             limited = f"(SELECT * FROM {source} LIMIT {_ALL_ROWS}) AS {self._alias()}"
             source = f"(SELECT {', '.join(shown) or '1 AS none'} FROM {limited} WHERE {check}) AS {self._alias()}"
-        for group in group_by_sort(relation.items, rows.order):
+        for group in groups:
             values = [f"{opaque(window(call, self._text))} AS c{ids[0]}" for call, ids in group]
             source = f"(SELECT {', '.join(shown + values)} FROM {source}) AS {self._alias()}"
             if any(len(ids) > 1 for _, ids in group):
@@ -509,20 +521,25 @@ def _padded_sides(join: Join) -> tuple[Relation, ...]:
     return {"left": (join.right,), "right": (join.left,), "full": (join.left, join.right)}.get(join.kind, ())
 
 
-def _hide_constants(columns: tuple[OutputColumn, ...], hidden: set[int]) -> str:
-    """Returns a select list of the columns, in which the engine takes the ``hidden`` ones for neither constant nor never NULL.
+def _varying(column: str) -> str:
+    """Returns the same value, of which the engine knows no order and believes neither that it is constant nor never NULL.
 
-    The condition is always true before ``random()`` is reached, so it costs less than a nanosecond for each row.
+    The condition is true before ``random()`` is reached, so this costs less than a nanosecond for each row. It takes five
+    times as long to plan as ``opaque``.
     """
-    template = "CASE WHEN greatest({0}) IS NOT NULL OR least({0}) IS NULL OR random() < 0 THEN {0} END AS {0}"
-    return ", ".join((template if column.id in hidden else "{0}").format(f"c{column.id}") for column in columns)
+    return f"CASE WHEN greatest({column}) IS NOT NULL OR least({column}) IS NULL OR random() < 0 THEN {column} END"
 
 
-def _opaque_columns(select: _Select) -> list[str]:
+def _hide_constants(columns: tuple[OutputColumn, ...], hidden: set[int]) -> str:
+    """Returns a select list of the columns, in which the engine cannot tell that the ``hidden`` ones are constant."""
+    return ", ".join(f"{_varying(f'c{c.id}')} AS c{c.id}" if c.id in hidden else f"c{c.id}" for c in columns)
+
+
+def _opaque_columns(select: _Select, varying: Container[int] = ()) -> list[str]:
     """Returns a select list that hands on the columns and the sort keys of a block whose keys are columns of its source."""
     keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
     ids = dict.fromkeys([*(column.id for column in select.columns), *keys])
-    return [f"{opaque(f'c{one}')} AS c{one}" for one in ids]
+    return [f"{(_varying if one in varying else opaque)(f'c{one}')} AS c{one}" for one in ids]
 
 
 def _unused_ids(relation: Relation) -> Iterator[int]:

@@ -6,7 +6,7 @@ In: relations. Out: what is in them, or the same tree with other expressions. Sh
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from typing import assert_never
 
 import msgspec
@@ -67,7 +67,11 @@ def largest_id(relation: Relation) -> int:
 
 def named_columns(relation: Relation) -> set[int]:
     """The ids that expressions of the tree name."""
-    expressions = (one for node in nodes(relation) for one in expressions_of(node))
+    return column_ids(one for node in nodes(relation) for one in expressions_of(node))
+
+
+def column_ids(expressions: Iterable[Expression]) -> set[int]:
+    """Returns the ids of the columns that the expressions name."""
     return {part.id for one in expressions for part in subexpressions(one) if isinstance(part, Column)}
 
 
@@ -96,7 +100,7 @@ def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:
                     keys += (*window.partition_by, *(key.expression for key in window.order_by))
             case SetOperation() | RecursiveQuery():
                 keys += (column_of(column) for child in children(node) for column in output_columns(child))
-        found.update(part.id for key in keys for part in subexpressions(key) if isinstance(part, Column))
+        found |= column_ids(keys)
     return found
 
 
@@ -143,59 +147,12 @@ def outer_columns(relation: Relation, within: frozenset[int]) -> dict[int, Outer
     return found
 
 
-def constant_columns(relation: Relation) -> dict[int, bytes]:
-    """Output columns that have the same value in every row, because it was written or computed of such: by id, what it is."""
-    match relation:
-        case Project():
-            known = constant_columns(relation.child)
-            return {
-                item.id: _value_key(item.expression, known)
-                for item in relation.items
-                if _is_constant(item.expression, known)
-            }
-        case Filter() | Sort() | Limit() | ProjectSet() | WindowCalculation():
-            return constant_columns(relation.child)
-        case Aggregation():
-            return constant_columns(Project(relation.child, relation.keys))
-        case Join():
-            # Where the other side has no match there are NULLs between the constants.
-            left = {} if relation.kind in ("right", "full") else constant_columns(relation.left)
-            return left if relation.kind in ("left", "full") else left | constant_columns(relation.right)
-        case SetOperation():
-            # All rows of EXCEPT and INTERSECT are of the first branch; of a union each has its own constants.
-            branches = relation.children if relation.kind.startswith("union") else relation.children[:1]
-            values = [
-                [constants.get(column.id) for column in output_columns(branch)]
-                for branch in branches
-                for constants in [constant_columns(branch)]
-            ]
-            columns = zip(relation.columns, zip(*values, strict=True), strict=True)
-            return {column.id: found[0] for column, found in columns if found[0] is not None and len({*found}) == 1}
-        case _:
-            return {}
-
-
-def _is_constant(expression: Expression, constants: Collection[int]) -> bool:
-    parts = tuple(subexpressions(expression))
-    return all(part.id in constants for part in parts if isinstance(part, Column)) and not is_volatile(expression)
-
-
-def _value_key(expression: Expression, constants: Mapping[int, bytes]) -> bytes:
-    """The same for the same computation on the same constants."""
-    used = [constants[part.id] for part in subexpressions(expression) if isinstance(part, Column)]
-    if isinstance(expression, Column):
-        return used[0]
-    return msgspec.msgpack.encode((expression, used))
-
-
 def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowCalculation:
-    """What windows are divided and ordered by as columns beneath them, without what is the same in all rows; constant arguments, too.
+    """Computes the keys of windows, and constant arguments of their aggregates, as columns with new ids beneath them.
 
-    The engine loses the order of some functions of a column, and that of constants: it plans neither
-    ``OVER (ORDER BY abs(abs(x)))`` nor some windows that are divided by a constant above a join. And it names aggregates by their
-    arguments' values, and refuses two of one name. The new columns take their ids from ``ids``.
+    The engine loses the order of some functions of a column, and cannot plan ``OVER (ORDER BY abs(abs(x)))``. It also names
+    aggregates by their arguments' values, and refuses two of one name. Keys that are written as constants are left out.
     """
-    constants = constant_columns(relation.child)
     made: dict[bytes, Item] = {}
 
     def beneath(expression: Expression) -> Expression:
@@ -213,13 +170,13 @@ def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowC
         arguments = window.arguments
         if window_of(window.function) is None and not any(map(has_columns, arguments)):
             arguments = tuple(map(beneath, arguments))
-        parts = tuple(beneath(part) for part in window.partition_by if not _is_constant(part, constants))
+        parts = tuple(beneath(part) for part in window.partition_by if not _is_constant(part))
         # Offsets of a frame are counted from a key, even if all rows have the same.
         needs_keys = window.frame is not None and window.frame.unit != "rows"
         keys = tuple(
-            msgspec.structs.replace(key, expression=beneath(key.expression)) if has_columns(key.expression) else key
+            msgspec.structs.replace(key, expression=beneath(key.expression))
             for key in window.order_by
-            if needs_keys or not _is_constant(key.expression, constants)
+            if needs_keys or not _is_constant(key.expression)
         )
         window = msgspec.structs.replace(window, arguments=arguments, partition_by=parts, order_by=keys)
         items.append(Item(item.id, item.name, window))
@@ -227,6 +184,10 @@ def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowC
         return WindowCalculation(relation.child, tuple(items))
     child = Project(relation.child, (*passing(output_columns(relation.child)), *made.values()))
     return WindowCalculation(child, tuple(items))
+
+
+def _is_constant(expression: Expression) -> bool:
+    return not has_columns(expression) and not is_volatile(expression)
 
 
 def with_order_columns(relation: Aggregation, ids: Iterator[int]) -> Aggregation:

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.expressions import SortKey, Window
+from cratepy.model.expressions import Expression, SortKey, Window
 from cratepy.model.relations import Item
 
 #: Functions that depend on the positions of rows alone, and neither on peers nor on a frame.
@@ -42,6 +42,12 @@ def group_by_sort(items: Sequence[Item], input_order: tuple[SortKey, ...]) -> li
         else:
             shared.append(call)
     return groups
+
+
+def sort_expressions(group: Sequence[WindowCall]) -> list[Expression]:
+    """Returns the expressions by which the rows are sorted for a group."""
+    first, _ = group[0]
+    return [*first.partition_by, *(key.expression for key in first.order_by)]
 
 
 def _shares_sort(window: Window, first: Window) -> bool:
