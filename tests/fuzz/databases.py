@@ -17,7 +17,7 @@ from tests.fuzz import tables
 
 SHARDS: Final = (1, 4)
 _EXCEPTION: Final = re.compile(
-    r"^(?!.*internal error in job)[\w.]*(?:Error|Exception)\b.*(?:\ncaused by\n.*)*", re.MULTILINE
+    r"^(?!.*internal error in job)[\w.]*(?:Error|Exception|Panic)\b.*(?:\ncaused by\n.*)*", re.MULTILINE
 )
 _LOG_TAIL_CHARS: Final = 50_000
 Rows = list[tuple[Any, ...]]

@@ -7,6 +7,7 @@ Rows keep their own values, so a -0.0 is returned as -0.0, also as the key of a 
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Iterator, Sequence
 
 import msgspec
@@ -20,6 +21,7 @@ from cratepy.functions.comparison_keys import (
     needs_comparison_key,
     reciprocal,
 )
+from cratepy.functions.evaluate import has_columns
 from cratepy.model.arrow import is_text
 from cratepy.model.expressions import Aggregate, Branch, Call, Case, Cast, Column, Expression, Literal, SortKey, Window
 from cratepy.model.relations import (
@@ -52,6 +54,30 @@ def apply_comparison_keys(relation: Relation) -> Relation:
 def key_order(keys: Sequence[SortKey]) -> tuple[SortKey, ...]:
     """Return the same order, expressed by comparison keys."""
     return tuple(msgspec.structs.replace(key, expression=comparison_key(key.expression)) for key in keys)
+
+
+def split_off_nan(condition: Expression) -> list[Expression]:
+    """Return conditions that mean the same, in which no equality of floats is given a NaN.
+
+    The engine's sort-merge semi and anti joins panic if a key that is NaN stands at the end of a batch (apache/datafusion
+    issue 25133).
+    """
+    match condition:
+        case Call(function="op_not", arguments=(Call(function="op_is_distinct_from") as negated,)):
+            condition = msgspec.structs.replace(negated, function="op_is_not_distinct_from")
+    if not isinstance(condition, Call) or condition.function not in ("op_=", "op_is_not_distinct_from"):
+        return [condition]
+    kind = condition.arguments[0].type
+    if kind.kind not in FLOAT_KINDS or not all(map(has_columns, condition.arguments)):
+        return [condition]
+    zero, values = Literal(0.0, kind), condition.arguments
+    pairs: list[Sequence[Expression]] = []
+    if condition.function != "op_=":
+        pairs.append([Call("op_isnull", (value,), BOOLEAN) for value in values])
+        values = tuple(Call("coalesce", (value, zero), kind) for value in values)
+    are_nan = [Call("op_=", (value, Literal(math.nan, kind)), BOOLEAN) for value in values]
+    numbers = [Case((Branch(is_nan, zero),), value, kind) for is_nan, value in zip(are_nan, values, strict=True)]
+    return [Call("op_=", tuple(pair), BOOLEAN) for pair in (numbers, are_nan, *pairs)]
 
 
 class _Rewriter:

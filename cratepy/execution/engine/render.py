@@ -37,6 +37,7 @@ from cratepy.execution.engine.expressions import (
     set_call,
     sort_keys,
 )
+from cratepy.execution.engine.float_keys import split_off_nan
 from cratepy.execution.engine.guarding import guarded_join
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.trees import (
@@ -421,6 +422,8 @@ class Renderer:
         if relation.condition is not None:
             left_ids = frozenset(column.id for column in output_columns(relation.left))
             written = guarded_join(operands(relation.condition, "op_and"), left_ids, self._text.may_fail)
+            if self._gathers_sides and relation.kind in ("semi", "anti"):
+                written = [part for condition in written for part in split_off_nan(condition)]
             conditions.extend(render(condition, self._text) for condition in written)
         words = _JOINS
         if relation.builds_right:

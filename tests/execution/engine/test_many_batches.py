@@ -1,0 +1,60 @@
+"""Offsets and merge joins over inputs of many batches, where the engine works in partitions."""
+
+from __future__ import annotations
+
+import math
+import random
+
+import msgspec
+import pytest
+import trio
+
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.partitioning import Partitioning
+from cratepy.model.access_paths import CLOSED_PATHS, AccessPath
+from cratepy.model.expressions import Expression, SortKey
+from cratepy.model.relations import Aggregation, Join, Limit, Sort
+from cratepy.model.types import BIGINT, DOUBLE, INTEGER
+from tests.execution.engine.tables import CONTEXT, Table, aggregate, call, item, lit
+
+ROWS = 50_000
+SHUFFLED = Table(1, 1, (INTEGER,), [(number,) for number in random.Random(0).sample(range(ROWS), ROWS)])
+ALL_BUT_THE_LARGEST = Limit(Sort(SHUFFLED.leaf, (SortKey(SHUFFLED[0], True),)), None, lit(20_000, BIGINT))
+
+
+def test_offset_without_limit_skips_the_first_rows_of_its_order(engine: Engine) -> None:
+    items = (item(10, aggregate("count")), item(11, aggregate("max", SHUFFLED[0], result=INTEGER)))
+    (batch,) = trio.run(engine.run_small, Aggregation(ALL_BUT_THE_LARGEST, (), items), [SHUFFLED.given], CONTEXT)
+    assert batch.to_pylist() == [{"c10": 30_000, "c11": 29_999}]
+
+
+def test_offset_without_limit_keeps_its_order_when_the_rows_are_hashed_for_other_nodes(engine: Engine) -> None:
+    async def receive_all() -> list[int]:
+        found: list[int] = []
+        partitioning = Partitioning((1,), 3, by_engine=True)
+        async with engine.open(ALL_BUT_THE_LARGEST, [SHUFFLED.given], CONTEXT, partitioning=partitioning) as stream:
+            while (received := await stream.receive()) is not None:
+                found += received[1].column(0).to_pylist()
+        return found
+
+    assert sorted(trio.run(receive_all)) == list(range(30_000))
+
+
+LEFT = Table(1, 1, (DOUBLE,), [(math.nan,)] * 10_000 + [(0.0,), (1.0,), (1.0,), (None,)])
+RIGHT = Table(2, 2, (DOUBLE,), [(math.nan,), (1.0,), (None,)])
+
+
+@pytest.mark.parametrize(
+    ("kind", "condition", "wanted"),
+    [
+        ("semi", call("op_=", LEFT[0], RIGHT[0]), 10_002),
+        ("anti", call("op_=", LEFT[0], RIGHT[0]), 2),
+        ("semi", call("op_is_not_distinct_from", LEFT[0], RIGHT[0]), 10_003),
+        ("anti", call("op_not", call("op_is_distinct_from", LEFT[0], RIGHT[0])), 1),
+    ],
+)
+def test_merge_join_matches_nan_across_batches(engine: Engine, kind: str, condition: Expression, wanted: int) -> None:
+    context = msgspec.structs.replace(CONTEXT, settings={CLOSED_PATHS: str(AccessPath.IN_MEMORY)})
+    join = Join(kind, LEFT.leaf, RIGHT.leaf, condition)
+    batches = trio.run(engine.run_small, join, [LEFT.given, RIGHT.given], context)
+    assert sum(batch.num_rows for batch in batches) == wanted
