@@ -195,6 +195,10 @@ class Renderer:
 
     def _wrapped(self, select: _Select) -> _Select:
         """Returns a new block that reads the given one and has its order."""
+        if replace(select, order=()).is_plain and not select.is_filtered:
+            if all(isinstance(key.expression, Column) for key in select.order):
+                # The source has all columns already, and the sort keys keep their ids.
+                return replace(select, whole="")
         inner = self._select_sort_keys(select)
         source = self._nested(inner if inner.is_limited else replace(inner, order=()))
         exposes_order = select.exposes_order or select.is_limited
