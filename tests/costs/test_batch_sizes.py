@@ -193,6 +193,12 @@ def test_a_write_counts_a_shared_text_for_each_row(engine: Engine) -> None:
         evaluate(engine, (item(3, S),), {1: shared_texts(1_000).partitions[0][0].column(0)}, 1_000, CONTEXT, {})
 
 
+def test_a_write_does_not_skip_rows_for_lack_of_memory(engine: Engine) -> None:
+    repeated = item(3, call("repeat", lit("x", TEXT), N, result=TEXT))
+    with pytest.raises(CircuitBreaking):
+        evaluate(engine, (repeated,), {2: pa.array([1, 1_000_000], pa.int32())}, 2, CONTEXT, {})
+
+
 def test_a_row_that_repeats_a_long_text_is_refused() -> None:
     (batch,) = shared_texts(1).partitions[0]
     with pytest.raises(CircuitBreaking, match="a row of the result"):

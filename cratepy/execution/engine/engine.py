@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from cratepy.execution.engine.loop import LoopThread
 
 #: Up to so many rows evaluate() computes in Python; DataFusion needs a millisecond to start.
-_PYTHON_ROWS_MAX: Final = 256
+PYTHON_ROWS_MAX: Final = 256
 
 
 def _next_way(ways: list[Way], error: BaseException) -> bool:
@@ -263,7 +263,7 @@ class Engine:
         simple = [_passed(item.expression, batch) for item in items]
         if all(array is not None for array in simple):
             arrays = simple
-        elif batch.num_rows <= _PYTHON_ROWS_MAX:
+        elif batch.num_rows <= PYTHON_ROWS_MAX:
             try:
                 arrays = _computed(items, batch, context)
             except BatchTooLarge as error:

@@ -13,9 +13,9 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, FunctionUnknown, ScriptStopped, VersionConflict
+from cratepy.errors import CircuitBreaking, CrateError, FunctionUnknown, ScriptStopped, VersionConflict
 from cratepy.execution.batches import copied_bytes
-from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.engine import PYTHON_ROWS_MAX, Engine
 from cratepy.execution.engine.substitution import mapped
 from cratepy.functions.evaluate import subexpressions
 from cratepy.functions.registry import resolve
@@ -124,6 +124,10 @@ def _halved(
         return
     except ScriptStopped:
         raise
+    except CircuitBreaking:
+        # Lack of memory is no fault of a row, so no row may be skipped for it. The engine has tried shorter batches.
+        if batch.num_rows <= 1 or batch.num_rows > PYTHON_ROWS_MAX:
+            raise
     except CrateError as error:
         if batch.num_rows <= 1:
             errors.setdefault(offset, error)
