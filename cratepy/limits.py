@@ -804,11 +804,6 @@ COPY_NOTICE_S: Final = 2.0
 #: Rows that are fetched from another database at once, and connections of a node to such databases.
 FOREIGN_BATCH_ROWS: Final = 10_000
 FOREIGN_CONNECTIONS_MAX: Final = 32
-#: A batch of rows from another database ends early when it has this size. One message from there has at most the other.
-FOREIGN_BATCH_BYTES: Final = 4 * MIB
-FOREIGN_MESSAGE_BYTES_MAX: Final = 256 * MIB
-#: Rounds of password hashing that another database may ask for.
-FOREIGN_SCRAM_ITERATIONS_MAX: Final = 2_000_000
 #: Conditions with more constants are tested here.
 FOREIGN_PARAMETERS_MAX: Final = 10_000
 #: A blob is stored in rows of this size. It is part of the format on disk.

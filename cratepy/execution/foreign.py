@@ -1,12 +1,17 @@
-"""Reads foreign tables. Each scan has a connection of its own, and takes the rows as the server streams them."""
+"""Reads foreign tables through asyncpg, on an asyncio loop beside trio. Each scan has a connection of its own.
+
+CrateDB supports neither asyncpg's cursors nor its look-up of types (decision 0032). Rows are therefore read with
+DECLARE and FETCH, and asyncpg passes the bytes of all values through.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 import trio
@@ -14,8 +19,9 @@ import trio
 from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, RelationUnknown, RemoteFailed
 from cratepy.execution.batches import batch_of
-from cratepy.execution.database_client import FAILURES, DatabaseAddress, DatabaseConnection, connect
+from cratepy.execution.database_client import DatabaseAddress, connect
 from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.engine.loop import LoopThread
 from cratepy.execution.foreign_types import adapt_sql, decode_column, describing_sql, is_read_in_binary
 from cratepy.execution.outside import Outside
 from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, arrow_schema
@@ -42,7 +48,8 @@ from cratepy.model.types import (
     type_oid,
 )
 from cratepy.protocols.postgres.binary import binary_encoder
-from cratepy.protocols.postgres.client import ResultColumn, decode_rows
+from cratepy.protocols.postgres.oids import PARAMETER_TYPES
+from cratepy.protocols.postgres.text import text_encoder
 
 _COLUMNS: Final = """
     SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int, numeric_scale::int
@@ -63,6 +70,7 @@ class ForeignDatabases:
 
     def __init__(self, outside: Outside, state: Callable[[], ClusterState]) -> None:
         self._outside, self._state = outside, state
+        self._loop = LoopThread("foreign-loop")
         self._connections = trio.Semaphore(limits.FOREIGN_CONNECTIONS_MAX)
 
     async def read(
@@ -73,27 +81,18 @@ class ForeignDatabases:
         take: Callable[[pa.RecordBatch], Awaitable[bool]],
     ) -> None:
         values = constant_values(query.parameters, context)
-        parameters = [
-            (type_oid(one.type), None if value is None else binary_encoder(one.type)(value))
-            for one, value in zip(query.parameters, values, strict=True)
-        ]
         async with self._connection(query.server, query.user, f"Foreign table {scan.table}") as connection:
-            if not connection.is_crate:
-                await connection.fetch("BEGIN READ ONLY")
-            remote = await connection.describe(describing_sql(query)) if query.columns else []
-            sql = adapt_sql(query, remote, values, is_crate=connection.is_crate)
-            columns = await connection.describe(sql, [oid for oid, _ in parameters])
-            await connection.start(sql, parameters, list(map(is_read_in_binary, columns)))
-            while rows := await connection.next_rows():
-                if not await take(await trio.to_thread.run_sync(_batch, rows, columns, scan)):
+            fetch = await self._loop.run(_declare_cursor(connection, query, values))
+            oids = _result_oids(fetch)
+            while rows := await self._loop.run(fetch.fetch()):
+                if not await take(await trio.to_thread.run_sync(_batch, rows, oids, scan)):
                     return
 
     async def tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
         async with self._connection(plan.server, user, f"Schema {plan.remote_schema}") as connection:
-            cells = await trio.to_thread.run_sync(decode_rows, await connection.fetch(_COLUMNS, plan.remote_schema), 6)
-            rows = [[(cell or b"").decode() for cell in row] for row in zip(*cells, strict=True)]
+            rows = await self._loop.run(connection.fetch(_COLUMNS, plan.remote_schema))
         found = {
-            table: tuple(Field(row[1], _imported(row[2], row[3], int(row[4] or 0), int(row[5] or 0))) for row in own)
+            table: tuple(Field(row[1], _imported(*row[2:])) for row in own)
             for table, own in itertools.groupby(rows, lambda row: row[0])
         }
         missing = set(plan.tables) - found.keys() if plan.is_limited else ()
@@ -113,7 +112,7 @@ class ForeignDatabases:
         ]
 
     @contextlib.asynccontextmanager
-    async def _connection(self, server: str, user: str, what: str) -> AsyncIterator[DatabaseConnection]:
+    async def _connection(self, server: str, user: str, what: str) -> AsyncIterator[Any]:
         state = self._state()
         mappings = {one.name.name: one.options for one in state.defined(UserMapping) if one.server == server}
         options = {
@@ -129,23 +128,66 @@ class ForeignDatabases:
             password=options.get("password", ""),
             sslmode=options.get("sslmode", "verify-full" if options.get("ssl") == "true" else "prefer"),
         )
+        resolve, connection = partial(self._outside.resolve_database, user=user), None
         async with self._connections:
             try:
-                with trio.fail_after(limits.REMOTE_TIMEOUT_S):
-                    connection = await connect(address, partial(self._outside.resolve_database, user=user))
-                try:
-                    yield connection
-                finally:
-                    await connection.aclose()
-            except FAILURES as error:
+                connection = await self._loop.run(connect(address, resolve, timeout_s=limits.REMOTE_TIMEOUT_S))
+                yield connection
+            except CrateError:
+                raise
+            except Exception as error:  # Whatever answers there may answer anything.
                 raise RemoteFailed(f"{what}, server {server}: {str(error) or type(error).__name__}") from error
+            finally:
+                if connection is not None:
+                    self._loop.start(_close(connection))
 
 
-def _batch(rows: list[bytes], remote: Sequence[ResultColumn], scan: ExternalScan) -> pa.RecordBatch:
-    cells, arrays = decode_rows(rows, len(remote)), []
+async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence[Any]) -> Any:
+    """Open a cursor for the query, and return the prepared statement that fetches its next rows."""
+    is_crate = hasattr(connection.get_settings(), "crate_version")
+    for oid in PARAMETER_TYPES:
+        _pass_through(connection, oid)
+    await connection.execute("BEGIN" if is_crate else "BEGIN READ ONLY")
+    remote = _result_oids(await connection.prepare(describing_sql(query))) if query.columns else []
+    for oid in set(remote) - PARAMETER_TYPES.keys():
+        _pass_through(connection, oid)
+    parameters = [
+        None if value is None else _encode_parameter(one.type, value)
+        for one, value in zip(query.parameters, values, strict=True)
+    ]
+    sql = adapt_sql(query, remote, values, is_crate=is_crate)
+    await connection.fetch(f"DECLARE scan NO SCROLL CURSOR FOR {sql}", *parameters)
+    return await connection.prepare(f"FETCH FORWARD {limits.FOREIGN_BATCH_ROWS} FROM scan")
+
+
+def _pass_through(connection: Any, oid: int) -> None:
+    """Make asyncpg give and take the bytes of a type. Its public ``set_type_codec`` would query the catalog first."""
+    coding = (bytes, bytes, "binary") if is_read_in_binary(oid) else (bytes.decode, str.encode, "text")
+    connection.get_settings().add_python_codec(oid, str(oid), "pg_catalog", [], "scalar", *coding)
+
+
+def _encode_parameter(kind: DataType, value: Any) -> bytes:
+    return (binary_encoder if is_read_in_binary(type_oid(kind)) else text_encoder)(kind)(value)
+
+
+def _result_oids(statement: Any) -> list[int]:
+    return [attribute.type.oid for attribute in statement.get_attributes()]
+
+
+async def _close(connection: Any) -> None:
+    """A query that was given up is cancelled on the other side first."""
+    await asyncio.sleep(0)
+    try:
+        await asyncio.wait_for(connection.close(), limits.REMOTE_TIMEOUT_S)
+    finally:
+        connection.terminate()
+
+
+def _batch(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> pa.RecordBatch:
+    cells, arrays = list(zip(*rows, strict=True)), []
     for place, column in enumerate(scan.columns):
         try:
-            arrays.append(decode_column(cells[place], remote[place], column.type))
+            arrays.append(decode_column(list(cells[place]), remote[place], column.type))
         except CrateError as error:
             raise ConversionError(f"Column {column.name} of foreign table {scan.table}: {error.message}") from error
     return batch_of(arrow_schema(output_columns(scan)), arrays, len(rows))

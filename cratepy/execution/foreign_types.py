@@ -21,7 +21,6 @@ from cratepy.model.external import ForeignQuery
 from cratepy.model.names import quoted_name
 from cratepy.model.types import JSON_TEXT_KINDS, NUMERIC_KINDS, TEXT, TIMESTAMP_KINDS, DataType, Field, array_of
 from cratepy.protocols.postgres.binary import binary_encoder
-from cratepy.protocols.postgres.client import ResultColumn
 from cratepy.protocols.postgres.oids import CHAR_OID, OID_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.parameters import ARRAY_DIMENSIONS_MAX, Decoder, column_decoder, parameter_decoder
 
@@ -42,16 +41,16 @@ def describing_sql(query: ForeignQuery) -> str:
     return f"SELECT {names} FROM {quoted_name(query.schema, query.table)}"
 
 
-def adapt_sql(query: ForeignQuery, remote: Sequence[ResultColumn], values: Sequence[Any], *, is_crate: bool) -> str:
-    """Return the query's SQL over the declared values. ``values`` are those of its parameters."""
+def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any], *, is_crate: bool) -> str:
+    """Return the query's SQL over the declared values. ``remote`` has the type oids of its columns."""
     reaches_infinity = any(
         parameter.type.kind in _TIMES and value is not None and not _FIRST_MS + 1 < value < _LAST_DAY_MS
         for parameter, value in zip(query.parameters, values, strict=True)
     )
     items = {}
-    for column, found in zip(query.columns, remote, strict=True):
+    for column, oid in zip(query.columns, remote, strict=True):
         is_compared = column.name in query.compared
-        sql = _convert_remotely(column, found, is_compared=is_compared)
+        sql = _convert_remotely(column, oid, is_compared=is_compared)
         is_affected = column.name in query.keys or (is_compared and reaches_infinity)
         if column.type.kind in _TIMES and is_affected and not is_crate:
             last = "9999-12-31" if column.type.kind == "date" else "9999-12-31 23:59:59.999"
@@ -64,9 +63,9 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[ResultColumn], values: Seque
     return query.sql.replace(table, f"FROM (SELECT {listed} {table}) AS {quoted_name(query.table)}", 1)
 
 
-def _convert_remotely(column: Field, found: ResultColumn, *, is_compared: bool) -> str:
-    name, declared, remote = quoted_name(column.name), column.type, PARAMETER_TYPES.get(found.oid, TEXT)
-    if declared.kind == "text" or declared.named or _is_exact(declared, remote, found.modifier):
+def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
+    name, declared, remote = quoted_name(column.name), column.type, PARAMETER_TYPES.get(oid, TEXT)
+    if declared.kind == "text" or declared.named or _is_exact(declared, remote):
         return name  # The planner casts text itself.
     # These may round, so the server converts them in every query and not only in those that compare them.
     is_rounded = any({declared.kind, remote.kind} <= kinds for kinds in (NUMERIC_KINDS - {"byte"}, _TIMES))
@@ -79,10 +78,10 @@ def _convert_remotely(column: Field, found: ResultColumn, *, is_compared: bool) 
     return f"CAST({name} AS {declared.kind})"
 
 
-def _is_exact(declared: DataType, remote: DataType, modifier: int) -> bool:
+def _is_exact(declared: DataType, remote: DataType) -> bool:
     """Return whether the server compares and adds its values as the declared ones would be. Its time zone is UTC."""
     if declared.kind == "numeric" == remote.kind:
-        return declared.precision is None or (modifier >= 4 and (modifier - 4) & 0xFFFF <= (declared.scale or 0))
+        return declared.precision is None  # The other scale is unknown. PostgreSQL drops a cast that changes nothing.
     return (
         declared.kind == remote.kind
         or (declared.is_integer and remote.is_integer)
@@ -90,16 +89,16 @@ def _is_exact(declared: DataType, remote: DataType, modifier: int) -> bool:
     )
 
 
-def is_read_in_binary(found: ResultColumn) -> bool:
-    remote = PARAMETER_TYPES.get(found.oid)
-    return remote is not None and remote.kind in _BINARY_KINDS and found.oid not in (CHAR_OID, OID_OID)
+def is_read_in_binary(oid: int) -> bool:
+    remote = PARAMETER_TYPES.get(oid)
+    return remote is not None and remote.kind in _BINARY_KINDS and oid not in (CHAR_OID, OID_OID)
 
 
-def decode_column(cells: list[bytes | None], found: ResultColumn, declared: DataType) -> pa.Array:
+def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa.Array:
     """Return the cells of a result column as an array of the declared type. Raises CrateError."""
     values: Any
-    remote = PARAMETER_TYPES.get(found.oid, TEXT)
-    if not is_read_in_binary(found):
+    remote = PARAMETER_TYPES.get(oid, TEXT)
+    if not is_read_in_binary(oid):
         values = column_decoder(declared if declared.kind == "array" else TEXT, 0, is_binary=False)(cells)
     elif remote.element is not None:
         is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
@@ -107,11 +106,11 @@ def decode_column(cells: list[bytes | None], found: ResultColumn, declared: Data
         for infinite, moment in _finite_cells(remote.element).items() if remote.element.kind in _TIMES else ():
             size = struct.pack(">i", len(moment))  # It stands before each element.
             cells = [cell and cell.replace(size + infinite, size + moment) for cell in cells]
-        values = [None if cell is None else _array_decoder(element, found.oid, cell[3])(cell) for cell in cells]
+        values = [None if cell is None else _array_decoder(element, oid, cell[3])(cell) for cell in cells]
     else:
         if remote.kind in _TIMES and not (finite := _finite_cells(remote)).keys().isdisjoint(cells):
             cells = [cell and finite.get(cell, cell) for cell in cells]
-        values = column_decoder(remote, found.oid, is_binary=True)(cells)
+        values = column_decoder(remote, oid, is_binary=True)(cells)
     errors: dict[int, CrateError] = {}
     array = column_of_raw_values(values, declared, errors)
     if errors:

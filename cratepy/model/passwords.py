@@ -75,13 +75,8 @@ def is_password(password: str, verifier: Verifier) -> bool:
     return is_right and len(password) <= limits.PASSWORD_CHARS_MAX
 
 
-def salt_password(password: str, salt: bytes, iterations: int) -> bytes:
-    """Return SCRAM's SaltedPassword (RFC 5802, section 3)."""
-    return hashlib.pbkdf2_hmac("sha256", _prepared(password), salt, iterations)
-
-
 def _derived(password: str, salt: bytes, iterations: int) -> Verifier:
-    salted = salt_password(password, salt, iterations)
+    salted = hashlib.pbkdf2_hmac("sha256", _prepared(password), salt, iterations)
     client_key = hmac.digest(salted, b"Client Key", "sha256")
     return Verifier(salt, hashlib.sha256(client_key).digest(), hmac.digest(salted, b"Server Key", "sha256"), iterations)
 

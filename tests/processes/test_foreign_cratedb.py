@@ -1,22 +1,24 @@
 """Foreign tables of a mock that is as strict as CrateDB 6.4 is known to be. No real CrateDB runs in the tests.
 
-It takes no simple queries, no statement but the expected SELECTs, and no row limit in Execute. It has no useful text
-format: CrateDB does not escape quotes in arrays.
+It takes no statement but the expected ones, so no look-up of types, and no row limit in Execute. It has no useful
+text format: CrateDB does not escape quotes in arrays.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
-import itertools
 import re
 import socketserver
 import ssl
 import struct
 import threading
 
+import asyncpg
 import pytest
 
+from cratepy.execution.database_client import DatabaseAddress, connect
 from demo.processes import SqlError
 
 
@@ -44,6 +46,9 @@ COLUMNS = [
     ("address", "ip", 1043, True, b"10.0.0.1", "10.0.0.1"),
     ("at", "timestamptz", 1184, True, struct.pack(">q", 1_000_000), 946_684_801_000),
 ]
+_STATEMENTS = re.compile(
+    r'(DECLARE \w+ NO SCROLL CURSOR FOR )?SELECT .* FROM "doc"\."things"|FETCH FORWARD \d+ FROM \w+'
+)
 
 
 class _Handler(socketserver.BaseRequestHandler):
@@ -80,34 +85,48 @@ class _Handler(socketserver.BaseRequestHandler):
         }[self.server.method]
         self.connection.sendall(_message(b"R", request))
         self._require((self._take(1), self._payload()) == (b"p", expected + b"\0"), "password authentication failed")
-        ready = _message(b"R", bytes(4)) + _message(b"S", b"crate_version\x006.4.3\0") + _message(b"Z", b"I")
+        ready = (
+            _message(b"R", bytes(4))
+            + _message(b"S", b"crate_version\x006.4.3\0")
+            + _message(b"S", b"server_version\x0014.0\0")
+            + _message(b"Z", b"I")
+        )
         self.connection.sendall(ready)
 
     def _answer(self):
-        send, columns = self.connection.sendall, []
+        send, columns, sql, fetched = self.connection.sendall, [], "", 0
         while (kind := self._take(1)) not in (b"", b"X"):
             payload = self._payload()
-            self._require(kind in b"PDBES", f"unexpected message {kind}")
-            if kind == b"P":
+            if kind == b"Q":
+                self._require(payload == b"BEGIN\0", f"unexpected statement {payload}")
+                send(_message(b"C", payload) + _message(b"Z", b"T"))
+            elif kind == b"P":
                 sql = payload.split(b"\0")[1].decode()
-                self._require(re.fullmatch(r'SELECT .* FROM "doc"\."things"', sql), f"unexpected statement {sql}")
+                self._require(_STATEMENTS.fullmatch(sql), f"unexpected statement {sql}")
                 names = re.findall(r'"(\w+)"(?:,| AS| FROM)', sql)
-                columns = [next(column for column in COLUMNS if column[0] == name) for name in names]
+                columns = [next(column for column in COLUMNS if column[0] == name) for name in names] or columns
                 send(_message(b"1"))
             elif kind == b"D":
                 fields = (b"x\0" + struct.pack(">IhIhih", 0, 0, column[2], -1, -1, 0) for column in columns)
-                send(_message(b"t", bytes(2)) + _message(b"T", struct.pack(">h", len(columns)) + b"".join(fields)))
+                described = _message(b"T", struct.pack(">h", len(columns)) + b"".join(fields))
+                send(_message(b"t", bytes(2)) + (_message(b"n") if sql.startswith("DECLARE") else described))
             elif kind == b"B":
-                self._require(payload.endswith(b"".join(struct.pack(">h", one[3]) for one in columns)), "other formats")
+                formats = b"".join(struct.pack(">h", column[3]) for column in columns)
+                self._require(sql.startswith("DECLARE") or payload.endswith(formats), "other formats")
                 send(_message(b"2"))
             elif kind == b"E":
                 self._require(payload.endswith(bytes(4)), "a suspended portal does not survive Sync")
-                row = _message(b"D", struct.pack(">h", len(columns)) + b"".join(_sized(one[4]) for one in columns))
-                for _ in itertools.count() if self.server.is_endless else range(1):
-                    send(row * (1000 if self.server.is_endless else 1))
-                send(_message(b"C", b"SELECT 1\0"))
+                if sql.startswith("FETCH"):
+                    row = struct.pack(">h", len(columns)) + b"".join(_sized(column[4]) for column in columns)
+                    send(_message(b"D", row) * (int(sql.split()[2]) if self.server.is_endless else fetched == 0))
+                    fetched += 1
+                send(_message(b"C", sql.split()[0].encode() + b" 0\0"))
+            elif kind == b"C":
+                send(_message(b"3"))
+            elif kind == b"S":
+                send(_message(b"Z", b"T"))
             else:
-                send(_message(b"Z", b"I"))
+                self._require(kind == b"H", f"unexpected message {kind}")
 
 
 @pytest.fixture
@@ -145,3 +164,22 @@ def test_a_certificate_that_nobody_has_vouched_for_is_refused(cluster, cratedb):
     cluster.nodes[0].sql("ALTER SERVER strict OPTIONS (SET sslmode 'verify-full')")
     with pytest.raises(SqlError, match="CERTIFICATE_VERIFY_FAILED"):
         cluster.nodes[0].sql("SELECT id FROM things")
+
+
+def test_the_certificate_is_checked_by_name_and_the_nodes_own_is_not_shown(cratedb, pki, monkeypatch):
+    async def log_in(host):
+        port = cratedb.server_address[1]
+        address = DatabaseAddress(
+            host=host, port=port, database="doc", user="reader", password="hush", sslmode="verify-full"
+        )
+        (await connect(address, lambda _: ["127.0.0.1"], timeout_s=30)).terminate()
+
+    for name, file in {"PGSSLROOTCERT": "ca.pem", "PGSSLCERT": "ann.pem", "PGSSLKEY": "ann.key"}.items():
+        monkeypatch.setenv(name, str(pki / file))
+    asyncio.run(log_in("127.0.0.1"))
+    with pytest.raises(ssl.SSLCertVerificationError, match="mismatch"):
+        asyncio.run(log_in("other.invalid"))
+    cratedb.tls.load_verify_locations(pki / "ca.pem")
+    cratedb.tls.verify_mode = ssl.CERT_REQUIRED
+    with pytest.raises((OSError, asyncpg.ConnectionDoesNotExistError)):
+        asyncio.run(log_in("127.0.0.1"))

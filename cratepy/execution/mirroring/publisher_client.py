@@ -1,21 +1,22 @@
-"""The connections of a subscription to its publisher."""
+"""The connections of a subscription to its publisher: asyncpg, on an asyncio loop beside trio."""
 
 from __future__ import annotations
 
+import asyncio
 import base64
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
+import asyncpg
 import msgspec
-import trio
 
 from cratepy import limits
-from cratepy.errors import PublisherUnreachable, RemoteFailed, SubscriptionRefused
-from cratepy.execution.database_client import FAILURES, DatabaseAddress, DatabaseConnection, connect
+from cratepy.errors import MissingPrivilege, PublisherUnreachable, RemoteFailed, SubscriptionRefused
+from cratepy.execution.database_client import DatabaseAddress, connect
+from cratepy.execution.engine.loop import LoopThread
 from cratepy.execution.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.execution.mirroring.publisher import ListTables
 from cratepy.model.publications import PublishedTables, PublisherAddress
-from cratepy.protocols.postgres.client import ServerError, decode_rows
 
 _T = TypeVar("_T")
 _decode_tables: Final = msgspec.msgpack.Decoder(PublishedTables | None).decode
@@ -25,10 +26,12 @@ _decode_changes: Final = msgspec.msgpack.Decoder(ShardChanges).decode
 class PublisherClient:
     """As many connections as requests were made at once. Requests raise PublisherUnreachable and SubscriptionRefused."""
 
-    def __init__(self, address: PublisherAddress, resolve: Callable[[str], list[str]]) -> None:
+    def __init__(self, address: PublisherAddress, loop: LoopThread, resolve: Callable[[str], list[str]]) -> None:
         self._resolve = resolve
         self._address = address
-        self._idle: list[DatabaseConnection] = []
+        self._loop = loop
+        # These belong to the loop's thread.
+        self._idle: list[Any] = []
         self._first_host = 0
         self._is_closed = False
 
@@ -39,50 +42,60 @@ class PublisherClient:
         return await self._ask(request, _decode_changes)
 
     def close(self) -> None:
-        self._is_closed = True
-        while self._idle:
-            self._idle.pop().close()
+        def close() -> None:
+            self._is_closed = True
+            while self._idle:
+                self._idle.pop().terminate()
+
+        self._loop.call(close)
 
     async def _ask(self, request: ListTables | ReadChanges, decode: Callable[[bytes], _T]) -> _T:
-        def decode_answer(rows: list[bytes]) -> _T:
-            return decode(base64.b64decode(decode_rows(rows, 1)[0][0] or b""))
+        async def ask() -> _T:
+            return decode(base64.b64decode(await self._read(msgspec.json.encode(request).decode())))
 
         try:
-            return await trio.to_thread.run_sync(decode_answer, await self._read(msgspec.json.encode(request).decode()))
-        except (*FAILURES, RemoteFailed, msgspec.MsgspecError) as error:
-            if isinstance(error, ServerError) and not error.sqlstate.startswith("08"):
+            return await self._loop.run(ask())
+        except MissingPrivilege:
+            raise
+        except Exception as error:  # Whatever answers there may answer anything.
+            if isinstance(error, asyncpg.PostgresError) and not isinstance(error, asyncpg.PostgresConnectionError):
                 raise SubscriptionRefused(f"{self._address} answers: {error}") from error
             raise PublisherUnreachable(
                 f"{self._address} cannot be reached: {str(error) or type(error).__name__}. The port has to be the "
                 "publisher's psql.port"
             ) from error
 
-    async def _read(self, request: str) -> list[bytes]:
+    async def _read(self, request: str) -> str:
         connection = self._idle.pop() if self._idle else await self._connect()
         is_usable = False
         try:
-            with trio.fail_after(limits.PUBLISHER_REQUEST_S):
-                rows = await connection.fetch("READ PUBLICATION $1", request)
+            # Not asyncpg's own timeout: that waits for the server to confirm the cancellation.
+            async with asyncio.timeout(limits.PUBLISHER_REQUEST_S):
+                answer: str = await connection.fetchval("READ PUBLICATION $1", request)
             is_usable = not self._is_closed
-            return rows
+            return answer
         finally:
             if is_usable:
                 self._idle.append(connection)
             else:
-                connection.close()
+                connection.terminate()
                 self._first_host += 1  # It may be a node that is cut off from the others.
 
-    async def _connect(self) -> DatabaseConnection:
-        known, first = self._address, self._first_host
-        for attempt in range(len(known.hosts)):
-            host, port = known.hosts[(first + attempt) % len(known.hosts)]
-            address = DatabaseAddress(
-                host=host, port=port, database="doc", user=known.user, password=known.password, sslmode=known.sslmode
-            )
+    async def _connect(self) -> Any:
+        address, first = self._address, self._first_host
+        for attempt in range(len(address.hosts)):
+            host, port = address.hosts[(first + attempt) % len(address.hosts)]
             try:
-                with trio.fail_after(limits.PUBLISHER_CONNECT_S):
-                    return await connect(address, self._resolve)
-            except (*FAILURES, RemoteFailed):
-                if attempt + 1 == len(known.hosts):
+                place = DatabaseAddress(
+                    host=host,
+                    port=port,
+                    database="doc",
+                    user=address.user,
+                    password=address.password,
+                    sslmode=address.sslmode,
+                )
+                return await connect(place, self._resolve, timeout_s=limits.PUBLISHER_CONNECT_S)
+            except (OSError, RemoteFailed, asyncpg.PostgresError):
+                if attempt + 1 == len(address.hosts):
                     raise
         raise AssertionError("the last attempt returns or raises")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 import math
 from functools import partial
@@ -15,7 +16,6 @@ from cratepy.errors import CrateError, SubscriptionUnknown
 from cratepy.execution.access.primary_routing import newer_than
 from cratepy.execution.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.execution.mirroring.publisher import ListTables
-from cratepy.execution.mirroring.publisher_client import PublisherClient
 from cratepy.execution.outside import Outside
 from cratepy.execution.results import Result
 from cratepy.model.commands import CreateSubscription, SyncSubscription
@@ -24,6 +24,8 @@ from cratepy.model.publications import Subscription, publisher_address
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+    from cratepy.execution.engine.loop import LoopThread
+    from cratepy.execution.mirroring.publisher_client import PublisherClient
 
 logger = logging.getLogger(__name__)
 
@@ -35,6 +37,7 @@ class Subscriber:
         self._outside = outside
         self._cluster = cluster
         self._clock = clock
+        self._loop: LoopThread | None = None
         #: By the id of their subscription.
         self._clients: dict[str, PublisherClient] = {}
 
@@ -50,7 +53,7 @@ class Subscriber:
         )
         published = None
         if plan.is_enabled:
-            client = self._new_client(subscription)
+            client = await self._new_client(subscription)
             try:
                 published = await client.tables(ListTables(publications=plan.publications))
             finally:
@@ -65,7 +68,7 @@ class Subscriber:
         subscription = self._cluster.state.subscriptions.get(name)
         if subscription is None:
             raise SubscriptionUnknown(f"Subscription '{name}' unknown")
-        return await self._client(subscription).changes(request)
+        return await (await self._client(subscription)).changes(request)
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -96,7 +99,7 @@ class Subscriber:
 
     async def _sync(self, subscription: Subscription, version: int) -> int:
         """The version of the publisher's list that is followed completely now; -1 if something has to be tried again."""
-        client = self._client(subscription)
+        client = await self._client(subscription)
         published = await client.tables(ListTables(publications=subscription.publications, known_version=version))
         if published is None:
             return version
@@ -116,9 +119,17 @@ class Subscriber:
             except CrateError as error:
                 logger.info("the problem of subscription [%s] is noted later: %s", subscription.name, error.message)
 
-    def _client(self, subscription: Subscription) -> PublisherClient:
+    async def _client(self, subscription: Subscription) -> PublisherClient:
         known = self._clients.get(subscription.id)
-        return known or self._clients.setdefault(subscription.id, self._new_client(subscription))
+        return known or self._clients.setdefault(subscription.id, await self._new_client(subscription))
 
-    def _new_client(self, subscription: Subscription) -> PublisherClient:
-        return PublisherClient(subscription.address, partial(self._outside.resolve_database, user=subscription.owner))
+    async def _new_client(self, subscription: Subscription) -> PublisherClient:
+        # Most nodes never need asyncpg, and loading it takes longer than the event loop has.
+        await trio.to_thread.run_sync(importlib.import_module, "cratepy.execution.mirroring.publisher_client")
+        from cratepy.execution.engine.loop import LoopThread
+        from cratepy.execution.mirroring.publisher_client import PublisherClient
+
+        self._loop = self._loop or LoopThread("subscriber-loop")
+        return PublisherClient(
+            subscription.address, self._loop, partial(self._outside.resolve_database, user=subscription.owner)
+        )
