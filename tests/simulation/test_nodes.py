@@ -11,6 +11,7 @@ from tests.simulation.runs import explore_nodes, find_nodes_mutants
 def test_whole_nodes_lose_double_and_forget_no_write_and_heal() -> None:
     tally = explore_nodes(4, seconds=15.0)
     assert tally.failures == []
+    assert " 0 restores" not in tally.figures
 
 
 def test_a_broken_promise_is_found() -> None:
