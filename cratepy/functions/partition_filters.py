@@ -276,7 +276,7 @@ def _partition_bound(generated: Expression, value: Any, *, is_lower: bool) -> An
     """
     margin_ms = 2 * max((offset_change_ms(zone, value) for zone in _zones(generated)), default=0)
     points = [value, value - margin_ms if is_lower else value + margin_ms] if margin_ms else [value]
-    images = [image[0] if (image := _image(generated, point)) else None for point in points]
+    images: list[Any] = [image[0] if (image := _image(generated, point)) else None for point in points]
     return None if None in images else (min if is_lower else max)(images)
 
 
