@@ -91,3 +91,26 @@ def test_local_primaries_answer_by_key_without_a_master_if_the_setting_allows_it
         assert await node.sql(KEY_READS[0]) == [(0,)]
 
     run_scenario(script)
+
+
+@pytest.mark.parametrize("text", ["UPDATE t SET n = 2 WHERE id = 1", "DELETE FROM t WHERE id = 1"])
+def test_a_demoted_primary_does_not_say_that_a_newer_row_is_missing(text: str) -> None:
+    """A write that changes nothing needs no replica, so only the lease can stop it."""
+
+    async def script(world: World) -> None:
+        node = world.living[0]
+        await node.sql(
+            "CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 2)"
+        )
+        await wait_all_started(world)
+        primary = find_table(node, "t").routing[0].copies[0]
+        demoted = next(node for node in world.living if node.cluster.node_id == primary.node_id)
+        other = next(node for node in world.living if node is not demoted)
+        isolate(world, demoted.name)
+        await wait_until(lambda: other.cluster.has_master and len(other.cluster.state.nodes) == 2)
+        await other.sql("INSERT INTO t VALUES (1, 1)")
+        # A node has a master and an old state after it was frozen, and for a moment when it joins again.
+        with mock.patch.object(type(demoted.cluster), "has_master", True), pytest.raises(CrateError):
+            await demoted.sql(text)
+
+    run_scenario(script)

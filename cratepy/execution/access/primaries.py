@@ -30,6 +30,15 @@ def primary_now(
     return copy if is_it and primary is not None and primary.allocation_id == allocation_id else None
 
 
+def may_decide_writes(cluster: ClusterService, copy: Shard) -> bool:
+    """Return False if a replica of this primary may have been promoted, because the node has no lease. Any thread.
+
+    The replicas refuse the operations of a demoted primary. But a write that finds no row, a duplicate key or another
+    version logs no operation, and would be answered from outdated rows.
+    """
+    return copy.confirmation is None or cluster.has_lease
+
+
 async def started_primary(
     cluster: ClusterService, store: ShardStore, table_uuid: str, shard: int, allocation_id: str
 ) -> Shard | None:

@@ -27,6 +27,7 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
+from cratepy.execution.access.primaries import may_decide_writes
 from cratepy.execution.access.primary_routing import newer_than
 from cratepy.execution.writes.parts import Part
 from cratepy.execution.writes.primary import PrimaryWriter
@@ -182,6 +183,8 @@ class Attempts:
 
     async def _write_here(self, target: Target) -> ShardWritten:
         copy = self._primary.local_shard(self._part.writes.definition.uuid, self._part.shard, target.allocation_id)
+        if not may_decide_writes(self._cluster, copy):
+            raise StaleRouting(f"{copy} may not be the primary any more")
         operation = self._op_id if copy.confirmation is not None else ""
         result = await self._primary.write(copy, self._part.batch(target.primary_term, operation))
         try:

@@ -21,7 +21,7 @@ from cratepy.clock import Clock
 from cratepy.cluster.pending_reply import PendingReply
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting
-from cratepy.execution.access.primaries import primary_now, started_primary
+from cratepy.execution.access.primaries import may_decide_writes, primary_now, started_primary
 from cratepy.execution.writes.primary import PrimaryWriter, unconfirmed
 from cratepy.execution.writes.requests import ShardWrite, ShardWritten, decode_rows, written
 from cratepy.model.partitions import full_definition
@@ -61,6 +61,8 @@ class RemoteWrites:
             return False
         copy = primary_now(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
         if copy is None or copy.definition.version < request.definition_version:
+            return False
+        if not may_decide_writes(self._cluster, copy):
             return False
         try:
             result = self._primary.write_nowait(copy, self._batch(request))
@@ -139,7 +141,7 @@ class RemoteWrites:
         copy = await started_primary(
             self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
         )
-        if copy is None:
+        if copy is None or not may_decide_writes(self._cluster, copy):
             raise StaleRouting(f"[{request.table_uuid}][{request.shard}] {request.allocation_id} does not lead here")
         return copy
 

@@ -19,6 +19,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
+from cratepy.execution.access.primaries import may_decide_writes
 from cratepy.execution.writes.attempts import Attempts, WriteRequests, has_enough_copies, target_of
 from cratepy.execution.writes.begun import BegunWrite, LoggedRow, OutcomeOf, SentRow, Told
 from cratepy.execution.writes.parts import Kind, Part, RowWrites, located, placed_again, split
@@ -280,7 +281,7 @@ class WriteRouter:
             copy = self._primary.local_shard(definition.uuid, shard, primary.allocation_id)
         except StaleRouting:
             return None, 0
-        return copy, routing.primary_term
+        return (copy, routing.primary_term) if may_decide_writes(self._cluster, copy) else (None, 0)
 
     async def _write_part(
         self,

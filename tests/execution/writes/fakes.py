@@ -212,6 +212,7 @@ class FakeCluster:
         self.transport = transport
         self.has_master = True
         self.is_cut_off = False
+        self.has_lease = True
         self._shared = shared
 
     @property
