@@ -11,11 +11,13 @@ from collections.abc import Callable, Hashable
 from typing import Any, Final, Generic, TypeVar
 
 import regex
-from regex import _regex_core  # type: ignore[attr-defined]
+from regex import _regex_core
 
 from cratepy import limits
 from cratepy.functions.result_sizes import check_result
 
+#: The package's type stubs do not describe its parser.
+_PARSER: Final[Any] = _regex_core
 _Pattern = TypeVar("_Pattern")
 #: What compiling takes for one item of a pattern.
 ITEM_BYTES: Final = 400
@@ -56,24 +58,24 @@ def compile_bounded(pattern: str, options: int = 0) -> tuple[regex.Pattern[str],
 def _parse(pattern: str, options: int) -> Any:
     """Parse as ``regex.compile`` does: a flag that holds for the whole pattern makes it start again."""
     while True:
-        source = _regex_core.Source(pattern)
-        info = _regex_core.Info(options, source.char_type, {})
+        source = _PARSER.Source(pattern)
+        info = _PARSER.Info(options, source.char_type, {})
         info.guess_encoding = regex.UNICODE
         source.ignore_space = bool(info.flags & regex.VERBOSE)
         if hasattr(source, "use_unicode_space"):
             source.use_unicode_space(bool(info.flags & regex.VERSION1))
         try:
-            return _regex_core._parse_pattern(source, info)
-        except _regex_core._UnscopedFlagSet:
+            return _PARSER._parse_pattern(source, info)
+        except _PARSER._UnscopedFlagSet:
             options = info.global_flags
 
 
 def _count_items(node: Any) -> int:
     if isinstance(node, list | tuple):
         return sum(map(_count_items, node))
-    if not isinstance(node, _regex_core.RegexBase):
+    if not isinstance(node, _PARSER.RegexBase):
         return 0
     inner = sum(_count_items(child) for name, child in vars(node).items() if name != "_key")
-    if isinstance(node, _regex_core.GreedyRepeat):
+    if isinstance(node, _PARSER.GreedyRepeat):
         return 1 + inner * (int(node.min_count) + 1)
-    return inner + (not isinstance(node, _regex_core.Sequence))
+    return inner + (not isinstance(node, _PARSER.Sequence))

@@ -172,7 +172,7 @@ def _escaped(byte: int) -> str:
     return chr(byte) if 0 < byte < 128 else f"\\{byte:03o}"
 
 
-_ESCAPED_BYTES: Final = [_escaped(byte) for byte in range(256)]
+_ESCAPED_BYTES: Final[list[str]] = [_escaped(byte) for byte in range(256)]
 
 
 def _decode(text: str, form: str) -> str:

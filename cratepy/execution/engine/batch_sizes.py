@@ -93,7 +93,8 @@ def make_operand_check(name: str, *, operands: int, constant_bytes: int) -> Call
 
 def check_repeated_lists(lists: pa.Array, *sets: pa.Array) -> pa.Array:
     """Return the lists if unnest may repeat each of them once for each element of the longest set in its row."""
-    lengths, *counts = (numbers(pc.list_value_length(array)).astype(np.int64) for array in (lists, *sets))
+    sizes: list[np.ndarray] = [numbers(pc.list_value_length(array)).astype(np.int64) for array in (lists, *sets)]
+    lengths, *counts = sizes
     if elements := int(lengths.sum()):
         check_batch(int(lengths @ np.maximum.reduce(counts)) * copied_bytes(lists) // elements)
     return lists

@@ -183,7 +183,8 @@ class _Binder:
             return None
         else:
             bound = self._input(table_function_input(source, self._context, rows_max=end), source.columns)
-        for parent in (*reversed(projections), limit):
+        parents: list[Relation] = [*reversed(projections), limit]
+        for parent in parents:
             bound = with_children(parent, [bound])
         return bound
 
