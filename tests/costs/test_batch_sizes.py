@@ -122,7 +122,7 @@ def test_a_large_constant_makes_the_batches_short(engine: Engine) -> None:
 
 
 def test_many_short_batches_of_wide_rows_stop_at_a_full_node(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 7 * limits.MIB)
+    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 8 * limits.MIB)
     joined = call("op_||", lit("x" * TEXT_BYTES, TEXT), cast(N, TEXT), result=TEXT)
     with pytest.raises(CircuitBreaking, match=r"memory\.limit"):
         run(engine, Project(LEAF, (item(3, joined),)), numbers(ROWS))
