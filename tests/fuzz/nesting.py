@@ -90,15 +90,8 @@ class NestedQueries:
     def _rows(self, depth: int) -> Rows:
         steps: list[Callable[[int], Rows]] = [self._page] * 7 + [self._windows] * 7 + [self._join] * 3
         steps += [self._groups, self._distinct_on, self._filter] * 2
-        steps += [
-            self._computed,
-            self._union,
-            self._distinct,
-            self._subquery,
-            self._subquery,
-            self._with,
-            self._random_with,
-        ]
+        steps += [self._computed, self._union, self._distinct, self._subquery, self._subquery]
+        steps += [self._numbered, self._with, self._random_with]
         rows = self.chance.choice(steps)(depth - 1)
         return Rows(mark("rows", rows.text), rows.id_bound)
 
@@ -133,6 +126,13 @@ class NestedQueries:
             self._last_order = [(changed[0], self._direction())]
         tail = optional(f" ORDER BY {self._output_order()}{self._limit()}") if self.chance.random() < 0.2 else ""
         return Rows(f"SELECT {_items(values)} FROM {source}{tail}", bound)
+
+    def _numbered(self, depth: int) -> Rows:
+        """Numbers the rows of a sorted subquery by a window that has no order of its own."""
+        source, bound = self._source(depth)
+        page = f"SELECT {_ALL} FROM {source} ORDER BY {_keys(self._total_order())}{optional(self._limit())}"
+        values = {"num": "row_number() OVER ()", "txt": "lag(txt) OVER ()"}
+        return Rows(f"SELECT {_items(values)} FROM ({page}) AS {self._name('x')}", bound)
 
     def _groups(self, depth: int) -> Rows:
         source, bound = self._source(depth)
