@@ -77,7 +77,8 @@ def split_off_nan(condition: Expression) -> list[Expression]:
         values = tuple(Call("coalesce", (value, zero), kind) for value in values)
     are_nan = [Call("op_=", (value, Literal(math.nan, kind)), BOOLEAN) for value in values]
     numbers = [Case((Branch(is_nan, zero),), value, kind) for is_nan, value in zip(are_nan, values, strict=True)]
-    return [Call("op_=", tuple(pair), BOOLEAN) for pair in (numbers, are_nan, *pairs)]
+    pairs += (numbers, are_nan)
+    return [Call("op_=", tuple(pair), BOOLEAN) for pair in pairs]
 
 
 class _Rewriter:

@@ -14,7 +14,7 @@ from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.model.access_paths import CLOSED_PATHS, AccessPath
 from cratepy.model.expressions import Expression, SortKey
 from cratepy.model.relations import Aggregation, Join, Limit, Sort
-from cratepy.model.types import BIGINT, DOUBLE, INTEGER
+from cratepy.model.types import BIGINT, DOUBLE, INTEGER, array_of
 from tests.execution.engine.tables import CONTEXT, Table, aggregate, call, item, lit
 
 ROWS = 50_000
@@ -38,6 +38,13 @@ def test_offset_without_limit_keeps_its_order_when_the_rows_are_hashed_for_other
         return found
 
     assert sorted(trio.run(receive_all)) == list(range(30_000))
+
+
+def test_aggregate_whose_sort_keys_repeat_merges_its_partitions(engine: Engine) -> None:
+    keys = (SortKey(SHUFFLED[0], False), SortKey(SHUFFLED[0], True))
+    gathered = item(10, aggregate("array_agg", SHUFFLED[0], result=array_of(INTEGER), order_by=keys))
+    (batch,) = trio.run(engine.run_small, Aggregation(SHUFFLED.leaf, (), (gathered,)), [SHUFFLED.given], CONTEXT)
+    assert batch.to_pylist() == [{"c10": list(range(ROWS))}]
 
 
 LEFT = Table(1, 1, (DOUBLE,), [(math.nan,)] * 10_000 + [(0.0,), (1.0,), (1.0,), (None,)])
