@@ -316,7 +316,8 @@ class Engine:
         memory_bytes = self.memory_of(context)
         text = Text(context, notes, memory_bytes)
         guard = JoinGuard(flat, [one.row_count for one in inputs], text)
-        sql = Renderer(text, guard, gathers_sides=way is Way.MERGING).sql(flat)
+        has_partitions = way in (Way.PARALLEL, Way.MERGING)
+        sql = Renderer(text, guard, gathers_sides=way is Way.MERGING, has_partitions=has_partitions).sql(flat)
         check_nesting(sql)
         series_check = guard.number_check() if any(isinstance(one, Series) for one in inputs) else ""
         batch_rows = guard.batch_rows or (BATCH_ROWS if text.has_heavy_kernels else LONG_BATCH_ROWS)

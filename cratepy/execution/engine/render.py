@@ -139,8 +139,12 @@ class Renderer:
     ``guard`` says where the checks stand by which a join can be stopped.
     """
 
-    def __init__(self, text: Text, guard: JoinGuard, *, gathers_sides: bool = False) -> None:
-        """``gathers_sides``: each side of a join is brought into one partition, by a limit."""
+    def __init__(self, text: Text, guard: JoinGuard, *, gathers_sides: bool, has_partitions: bool) -> None:
+        """``gathers_sides``: each side of a join is brought into one partition, by a limit.
+
+        ``has_partitions``: the fragment runs in more than one partition.
+        """
+        self._has_partitions = has_partitions
         self._gathers_sides = gathers_sides
         self._text = text
         self._guard = guard
@@ -286,16 +290,17 @@ class Renderer:
     def _sort_input(self, relation: Relation, keys: Iterable[SortKey]) -> _Select:
         """Renders the input of a sort, without an order of its own.
 
-        The engine would move the sort into joins and unions, drop it where a key is constant, and then refuse its own plan.
+        The engine would move the sort into joins and unions, drop it where a key is constant, and then refuse its own plan to
+        merge the partitions. One partition needs no merge, which saves small queries a millisecond of planning.
         """
         select = self._select(relation)
         if not select.is_limited:
             select.order = ()
         while isinstance(relation, Filter | Project | ProjectSet | Sort):
             relation = relation.child
-        if not isinstance(relation, ExchangeInput | Aggregation):
+        if self._has_partitions and not isinstance(relation, ExchangeInput | Aggregation):
             select = self._hide(select, column_ids(key.expression for key in keys))
-        return replace(select, order=())
+        return self._unordered(select)
 
     def _filter(self, select: _Select, predicate: Expression) -> _Select:
         select = self._hide_order(select)
