@@ -44,10 +44,10 @@ def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
         if not isinstance(node, WindowCalculation):
             return node
         windows = (item.expression for item in node.items if isinstance(item.expression, Window))
+        measures = [size for window in windows if (size := _size_window(window, has_wide_rows=has_wide_rows))]
         sizes = tuple(
-            Item(next(ids), HELD_BYTES if needs_whole_partition(window) else STREAMED_BYTES, size)
-            for window in windows
-            if (size := _size_window(window, has_wide_rows=has_wide_rows)) is not None
+            Item(next(ids), HELD_BYTES if needs_whole_partition(size) else STREAMED_BYTES, size)
+            for size in _add_by_frame(measures)
         )
         if not sizes:
             return node
@@ -60,6 +60,22 @@ def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
 def needs_whole_partition(window: Window) -> bool:
     """Return True if the frame of each row reaches to the end of its partition."""
     return not window.order_by if window.frame is None else window.frame.end.kind == "unbounded_following"
+
+
+def _add_by_frame(measures: list[Window]) -> Iterator[Window]:
+    """Yield one window for all that measure the same frames. The engine fails on windows that turn out to be equal."""
+    by_frame: dict[bytes, list[Window]] = {}
+    for measure in measures:
+        by_frame.setdefault(msgspec.msgpack.encode(msgspec.structs.replace(measure, arguments=())), []).append(measure)
+    for same in by_frame.values():
+        yield msgspec.structs.replace(same[0], arguments=(_add([measure.arguments[0] for measure in same]),))
+
+
+def _add(terms: list[Expression]) -> Expression:
+    if len(terms) == 1:
+        return terms[0]
+    middle = len(terms) // 2
+    return Call("op_+", (_add(terms[:middle]), _add(terms[middle:])), terms[0].type)
 
 
 def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
