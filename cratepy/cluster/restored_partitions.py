@@ -7,14 +7,14 @@ give all of that the same meaning. It may have grown: by columns, by keys of obj
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
 import msgspec
 
 from cratepy.errors import RestoreIncompatible
+from cratepy.model.guesses import is_guessed_at, is_widening, may_name
 from cratepy.model.routing import clustered_position, routing_column
-from cratepy.model.schema import ColumnDefinition, TableDefinition
+from cratepy.model.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.subcolumns import split_path
 from cratepy.model.types import DataType
 from cratepy.storage.text.fields import text_fields
@@ -44,7 +44,7 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
         before = saved_columns.get(column.oid)
         if before is None and (column.generated_sql is not None or column.identity is not None):
             yield f"the rows have no value of generated column '{column.name}'"
-        if before is not None and not before.is_widened_by(column.type) and not _holds(column.type, before.type):
+        if before is not None and not _holds(column.type, before.type, before, ()):
             yield f"column '{column.name}' has another type"
         # ADD COLUMN leaves NULL in the table's old rows even if the column is NOT NULL.
         may_be_null = not is_same_table if before is None else before.is_nullable
@@ -55,7 +55,7 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
     has_new_names = any(column.name != saved_columns[column.oid].name for column in old_columns)
     for check in existing.checks:
         is_known = any(old.name == check.name if has_new_names else old.sql == check.sql for old in saved.checks)
-        if not is_known and any(_may_name(check.sql, column) for column in old_columns):
+        if not is_known and any(may_name(check.sql, column.name) for column in old_columns):
             yield f"the rows may violate constraint '{check.name}'"
 
 
@@ -105,20 +105,19 @@ def _find_other_indexes(saved: TableDefinition, existing: TableDefinition) -> It
         yield "it has other full-text indexes or analyzers"
 
 
-def _holds(current: DataType, saved: DataType) -> bool:
-    """Tell whether every value of the ``saved`` type is a value of the ``current`` type, and is stored in the same way."""
+def _holds(current: DataType, saved: DataType, column: ColumnDefinition, keys: Keys) -> bool:
+    """Tell whether every value of the ``saved`` type, at ``keys`` of the saved column, can be read as ``current``."""
     if current == saved or saved.kind == "undefined":
         return True
+    if is_widening(saved, current):
+        return is_guessed_at(column, keys) and keys not in column.large_integers
     if current.element is not None and saved.element is not None and current.kind == saved.kind == "array":
-        return _holds(current.element, saved.element)
+        return _holds(current.element, saved.element, column, keys)
     if current.kind == saved.kind == "object" and current.policy == saved.policy:
         fields = {field.name: field.type for field in current.fields}
-        return all(field.name in fields and _holds(fields[field.name], field.type) for field in saved.fields)
+        return all(
+            field.name in fields and _holds(fields[field.name], field.type, column, (*keys, field.name))
+            for field in saved.fields
+        )
     is_longer = current.length is None or (saved.length is not None and saved.length <= current.length)
     return saved.kind == "text" and is_longer and msgspec.structs.replace(saved, length=current.length) == current
-
-
-def _may_name(sql: str, column: ColumnDefinition) -> bool:
-    """Tell whether the column's name occurs as a word in an expression. The answer errs towards True."""
-    name = re.escape(column.name.replace('"', '""'))
-    return re.search(rf"(?<!\w){name}(?!\w)", sql, re.IGNORECASE) is not None

@@ -7,7 +7,7 @@ closes it does.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Set
 from typing import TypeVar
 
 import msgspec
@@ -36,21 +36,23 @@ from cratepy.model.commands import (
     RenameTable,
     SwapTables,
 )
+from cratepy.model.guesses import as_guessed, find_widening_obstacle, is_guessed_at, is_widening, types_by_keys
 from cratepy.model.names import RelationName
 from cratepy.model.partitions import partitions_of, tables_with_shards
 from cratepy.model.retention import retention_policy
 from cratepy.model.routing import routing_shards_of
 from cratepy.model.schema import (
     ColumnDefinition,
+    Keys,
     Partition,
     SettingValue,
     TableDefinition,
     check_total_columns,
     column_paths,
 )
-from cratepy.model.search import IndexDefinition
+from cratepy.model.search import IndexDefinition, part_path
 from cratepy.model.state import ClusterState, TableState
-from cratepy.model.types import DataType, Field, array_of
+from cratepy.model.types import DataType, Field, array_of, innermost, is_open
 
 replace = msgspec.structs.replace
 Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
@@ -131,14 +133,14 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
         known = position.get(column.name)
         if known is None:
             position[column.name] = len(columns) + len(added)
-            added.append(column)
+            added.append(_with_large_integers(as_guessed(column), command) if command.is_guessed else column)
         elif known < len(columns):
-            columns[known] = _grown_column(columns[known], column.type)
+            columns[known] = _grown_column(definition, columns[known], column.type, command)
     for column in command.object_fields:
         known = position.get(column.name)
         if known is None or known >= len(columns):
             raise ColumnValidation(f"Validation failed for {column.name}: the object column does not exist")
-        columns[known] = _grown_column(columns[known], column.type)
+        columns[known] = _grown_column(definition, columns[known], column.type, command)
     first_oid = definition.next_column_oid or max((column.oid for column in columns), default=0) + 1
     with_oids, next_oid = _with_oids(tuple(added), first_oid)
     known_indexes = {index.name for index in definition.indexes}
@@ -171,32 +173,60 @@ def _grown_ordinals(before: TableDefinition, after: TableDefinition) -> TableDef
     return replace(after, ordinals=() if list(order) == paths else order)
 
 
-def _grown_column(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
-    if column.is_widened_by(new):
-        return replace(column, type=new, is_guessed=False)
-    return replace(column, type=_merged(column.name, column.type, new))
+def _grown_column(
+    definition: TableDefinition, column: ColumnDefinition, new: DataType, command: AddColumns
+) -> ColumnDefinition:
+    """Return the column with the new keys, the wider types and the marks that the command asks for."""
+    widened = {
+        keys
+        for name, keys in command.widened
+        if name == column.name and is_guessed_at(column, keys) and not find_widening_obstacle(definition, column, keys)
+    }
+    grown = replace(column, type=_merged(column, (), column.type, new, widened))
+    if not command.is_guessed:
+        return grown
+    known = {keys for keys, data_type in types_by_keys(column.type) if not is_open(data_type)}
+    known.update(column.guessed_keys)
+    added = tuple(keys for keys, _ in types_by_keys(grown.type) if keys and keys not in known)
+    grown = replace(
+        grown, is_guessed=column.is_guessed or is_open(column.type), guessed_keys=(*column.guessed_keys, *added)
+    )
+    return _with_large_integers(grown, command)
 
 
-def _merged(name: str, known: DataType, new: DataType) -> DataType:
-    """Two writers' view of one column: parts of objects are united, anything else must agree.
+def _with_large_integers(column: ColumnDefinition, command: AddColumns) -> ColumnDefinition:
+    """Record the large integers of the command, except where another writer has widened the type meanwhile."""
+    wanted = {keys for name, keys in command.large_integers if name == column.name} - set(column.large_integers)
+    if not wanted:
+        return column
+    added = (keys for keys, kind in types_by_keys(column.type) if keys in wanted and innermost(kind).is_integer)
+    return replace(column, large_integers=(*column.large_integers, *added))
+
+
+def _merged(column: ColumnDefinition, keys: Keys, known: DataType, new: DataType, widened: Set[Keys]) -> DataType:
+    """Two writers' view of one column: parts of objects are united, anything else must agree or be ``widened``.
 
     A type that nothing has told yet (of a key that was only NULL, of elements of ``[]``) is told by the other.
     """
     if known == new or new.kind == "undefined":
         return known
-    if known.kind == "undefined":
+    if known.kind == "undefined" or (keys in widened and is_widening(known, new)):
         return new
+    if is_widening(new, known) and is_guessed_at(column, keys):
+        # The writer has not heard of the widening yet. It fits its rows again to the type that it gets back.
+        return known
     if known.kind == "array" and new.kind == "array":
         assert known.element is not None
         assert new.element is not None
-        return array_of(_merged(name, known.element, new.element))
+        return array_of(_merged(column, keys, known.element, new.element, widened))
     if known.kind != "object" or new.kind != "object":
         raise ColumnValidation(
-            f"Validation failed for {name}: column exists with type {known.name} and cannot become {new.name}"
+            f"Validation failed for {part_path(column.name, *keys)}: column exists with type {known.name} and cannot "
+            f"become {new.name}"
         )
     wanted = {field.name: field.type for field in new.fields}
     fields = [
-        Field(field.name, _merged(f"{name}['{field.name}']", field.type, wanted.pop(field.name)))
+        Field(field.name, _merged(column, (*keys, field.name), field.type, wanted.pop(field.name), widened))
         if field.name in wanted
         else field
         for field in known.fields

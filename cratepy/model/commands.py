@@ -76,6 +76,11 @@ class AddColumns(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns", 
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     #: CHECK constraints of the new columns.
     checks: tuple[CheckConstraint, ...] = ()
+    #: The new types were guessed by a write, and not declared by ALTER TABLE.
+    is_guessed: bool = False
+    #: The guessed integers that become double precision, and those that are about to get a value beyond 2**53.
+    widened: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    large_integers: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
 
 class ChangeTable(msgspec.Struct, frozen=True, tag_field="$", tag="change_table", kw_only=True):

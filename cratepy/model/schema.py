@@ -17,10 +17,12 @@ from cratepy.model.names import RelationName
 from cratepy.model.search import AnalyzerDefinition, IndexDefinition, part_path
 from cratepy.model.snapshots import RestoreSource
 from cratepy.model.temporary import is_temporary
-from cratepy.model.types import BIGINT, DOUBLE, OBJECT, REAL, TEXT, DataType
+from cratepy.model.types import BIGINT, OBJECT, REAL, TEXT, DataType
 
 #: Values a table setting can have.
 SettingValue = bool | int | float | str | None
+#: The path from a column to a key of its objects; empty for the column itself.
+Keys = tuple[str, ...]
 #: The setting that the master gives a table while one of its disks is full.
 FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
 
@@ -60,14 +62,14 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     #: Options of the tree, as SHOW CREATE TABLE prints them.
     index_options: tuple[tuple[str, str], ...] = ()
     has_columnstore: bool = True
-    #: A whole number was the first value of a column that nobody declared: a fraction makes it double precision.
+    #: The type was guessed from values, so it never changes one. See :mod:`cratepy.model.guesses`.
     is_guessed: bool = False
+    #: The keys of its objects whose types were guessed.
+    guessed_keys: tuple[Keys, ...] = ()
+    #: The guessed integers that have been given a value beyond 2**53, and can therefore never be widened.
+    large_integers: tuple[Keys, ...] = ()
     identity: Identity | None = None
     comment: str = ""
-
-    def is_widened_by(self, new: DataType) -> bool:
-        """Whether the column becomes double precision, because a value has a fraction."""
-        return self.is_guessed and self.type == BIGINT and new == DOUBLE
 
 
 class CheckConstraint(msgspec.Struct, frozen=True, gc=False):

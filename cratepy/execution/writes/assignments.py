@@ -15,15 +15,18 @@ import pyarrow as pa
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.coercion import coerce_column
+from cratepy.execution.writes.guesses import target_values
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.objects import holds_objects
 from cratepy.execution.writes.program import Changes
-from cratepy.execution.writes.row_block import RowBlock
+from cratepy.execution.writes.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.row_expressions import evaluate
 from cratepy.execution.writes.steps import add_generated, check_columns, run_checks
-from cratepy.execution.writes.values import column_of_values, values_of
+from cratepy.execution.writes.values import column_of_values
+from cratepy.functions.exact_values import raw_value
 from cratepy.model.arrow import from_arrow
 from cratepy.model.expressions import Cast, Column, Expression, Literal, Parameter, SubqueryValue
+from cratepy.model.guesses import is_guessed_at, takes_raw_values
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
 from cratepy.model.types import DataType, is_open
@@ -50,6 +53,16 @@ def target_of(name: str, layout: TableLayout) -> Target:
     return Target(name[:start], path)
 
 
+def is_raw_target(name: str, layout: TableLayout) -> bool:
+    """Tell whether an assignment's values are raw, because the type of the column or key that it sets is guessed."""
+    target = target_of(name, layout)
+    column = layout.find(target.column)
+    keys = tuple(step for step in target.path if isinstance(step, str))
+    if not keys:
+        return takes_raw_values(column)
+    return column is not None and is_guessed_at(column, keys)
+
+
 def changed_rows(
     layout: TableLayout,
     image: Mapping[int, pa.Array],
@@ -58,29 +71,33 @@ def changed_rows(
     engine: Engine,
     context: StatementContext,
     others: Mapping[int, pa.Array] | None = None,
-    assigned: Sequence[pa.Array] | None = None,
+    assigned: Sequence[TargetValues] | None = None,
+    *,
+    has_older_nodes: bool = False,
 ) -> tuple[RowBlock, dict[str, DataType]]:
     """The new rows, and the new type per column that must be added or grow first (then the rows are not complete).
 
     ``others`` are columns that the expressions name besides the table's: of ``excluded``, results of subqueries.
     ``assigned`` are the assignments' values if the caller has them already.
     """
-    block = RowBlock(layout, count, dict(image))
+    block = RowBlock(layout, count, dict(image), has_older_nodes=has_older_nodes)
     columns = {**image, **(others or {})}
     values: Sequence[pa.Array | list[Any]] | None = assigned
+    are_raw = [is_raw_target(item.name, layout) for item in changes.assignments]
     if values is None:
-        values = _new_values(changes.assignments, columns, count, engine, context, block.errors)
+        values = _new_values(changes.assignments, are_raw, columns, count, engine, context, block.errors)
     grown: dict[str, DataType] = {}
     parts: dict[str, list[tuple[tuple[str | int, ...], list[Any]]]] = {}
-    for item, array in zip(changes.assignments, values, strict=True):
+    for item, array, is_raw in zip(changes.assignments, values, are_raw, strict=True):
         target = target_of(item.name, layout)
         column = layout.find(target.column)
         if target.path or column is None or is_open(column.type) or holds_objects(column.type):
             new_values = _plain(array, item.expression, layout)
+            if is_raw and not isinstance(array, list):
+                new_values = [raw_value(value, item.expression.type) for value in new_values]
             parts.setdefault(target.column, []).append((target.path, new_values))
         else:
-            is_told = item.expression.type.kind == "undefined" or column.is_widened_by(item.expression.type)
-            told = item.expression.type if is_told else None
+            told = item.expression.type if is_raw or item.expression.type.kind == "undefined" else None
             coerce_column(block, column.name, array, told, grown, is_raw=False)
     for name, sets in parts.items():
         coerce_column(block, name, _with_parts(block, name, sets), None, grown, is_raw=True)
@@ -94,6 +111,7 @@ def changed_rows(
 
 def _new_values(
     items: tuple[Item, ...],
+    are_raw: Sequence[bool],
     columns: dict[int, pa.Array],
     count: int,
     engine: Engine,
@@ -101,20 +119,22 @@ def _new_values(
     errors: dict[int, CrateError],
 ) -> list[pa.Array | list[Any]]:
     """One array per assignment, or values if it has no type. Constants and columns never enter the engine."""
-    computed = tuple(item for item in items if not _is_direct(item.expression))
+    pairs = list(zip(items, are_raw, strict=True))
+    computed = tuple(item for item, is_raw in pairs if not _is_direct(item.expression, is_raw=is_raw))
     arrays = iter(evaluate(engine, computed, columns, count, context, errors))
-    constants = iter(values_of([i.expression for i in items if is_constant(i.expression)], context))
+    given = [(item.expression, is_raw) for item, is_raw in pairs if is_constant(item.expression)]
+    constants = iter(target_values([one for one, _ in given], [is_raw for _, is_raw in given], context))
     result: list[pa.Array | list[Any]] = []
-    for item in items:
+    for item, is_raw in pairs:
         expression = item.expression
         if is_constant(expression):
             value = next(constants)
-            if expression.type.kind == "undefined":
+            if is_raw or expression.type.kind == "undefined":
                 result.append([value] * count)
                 continue
             one = column_of_values([value], expression.type)
             result.append(one if count == 1 else one.take(pa.array([0] * count)))
-        elif _is_direct(expression):
+        elif _is_direct(expression, is_raw=is_raw):
             assert isinstance(expression, Column)
             array = columns.get(expression.id)
             result.append([None] * count if array is None else array)
@@ -123,9 +143,12 @@ def _new_values(
     return result
 
 
-def _is_direct(expression: Expression) -> bool:
-    """Whether the engine has nothing to do: constants, and columns of no type yet (``excluded.new``)."""
-    return is_constant(expression) or (isinstance(expression, Column) and is_open(expression.type))
+def _is_direct(expression: Expression, *, is_raw: bool) -> bool:
+    """Tell whether the engine has nothing to do: for constants, and for columns whose types may have changed.
+
+    ``excluded.n`` has no type yet if the statement adds the column, and another one if the statement widens it.
+    """
+    return is_constant(expression) or (isinstance(expression, Column) and (is_raw or is_open(expression.type)))
 
 
 def _plain(array: pa.Array | list[Any], expression: Expression, layout: TableLayout) -> list[Any]:

@@ -21,7 +21,7 @@ from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUn
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.coercion import coerce_column
-from cratepy.execution.writes.growth import definition_of, grow, make_partitions
+from cratepy.execution.writes.growth import definition_of, grow, has_older_nodes, make_partitions
 from cratepy.execution.writes.identity import place_rows
 from cratepy.execution.writes.layout import Layouts, TableLayout
 from cratepy.execution.writes.parts import RowWrites
@@ -158,7 +158,9 @@ class BlockWriter:
                 for name, rows in (absent or {}).items()
                 if name in layout.position_by_name
             }
-            block = RowBlock(layout, count, {}, dict(errors or {}), unnamed)
+            block = RowBlock(
+                layout, count, {}, dict(errors or {}), unnamed, has_older_nodes=has_older_nodes(self._cluster)
+            )
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
             begun: Begun | None = None
             try:
@@ -176,7 +178,7 @@ class BlockWriter:
                 if begun is None:
                     place_rows(block, self._cluster.state)
                 return block, begun
-            definition = await grow(self._cluster, definition, grown)
+            definition = await grow(self._cluster, definition, grown, block.large_integers)
         raise VersionConflict(f"Other writers changed the columns of {program.table} again and again")
 
     async def _place(self, block: RowBlock) -> None:

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CrateError, SQLParseError
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.guesses import raw_targets, raw_values
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.objects import holds_objects
 from cratepy.execution.writes.row_block import TargetValues
@@ -25,12 +27,13 @@ from cratepy.execution.writes.values import (
     values_of,
 )
 from cratepy.functions.evaluate import is_volatile, subexpressions
+from cratepy.functions.exact_values import raw_value
 from cratepy.model.arrow import from_arrow
 from cratepy.model.expressions import Cast, Expression, Literal, Parameter
 from cratepy.model.parameter_columns import ParameterColumn, columns_of_rows, values_of_column
 from cratepy.model.plan import InsertPlan, StatementContext
 from cratepy.model.relations import Item
-from cratepy.model.types import DataType
+from cratepy.model.types import UNDEFINED, DataType, innermost
 from cratepy.records import dataclass
 
 
@@ -49,11 +52,11 @@ def bulk_columns(
     assert plan.rows is not None
     width = len(plan.rows)
     bulk = _Bulk(given, items, engine, context, {})
-    new = {field.name for field in plan.new_columns}
-    # Objects and new columns are lists, which are fitted to their types later.
+    raw = raw_targets(plan, layout)
+    # Objects and the values of guessed columns are lists, which are fitted to their types later.
     rows = [
         [
-            bulk.new_column(expression) if name in new else bulk.column(expression, layout.column(name).type)
+            bulk.raw_column(expression) if name in raw else bulk.column(expression, layout.column(name).type)
             for name, expression in zip(plan.targets, row, strict=True)
         ]
         for row in plan.rows
@@ -61,6 +64,13 @@ def bulk_columns(
     errors = {item * width: error for item, error in bulk.errors.items()}
     if width == 1:
         return rows[0], errors
+    rows = [
+        [
+            raw_values(values, None, UNDEFINED) if name in raw else values
+            for name, values in zip(plan.targets, row, strict=True)
+        ]
+        for row in rows
+    ]
     order = pa.array([row * items + item for item in range(items) for row in range(width)], type=pa.int64())
     columns: list[TargetValues] = []
     for pieces in zip(*rows, strict=True):
@@ -73,15 +83,22 @@ def bulk_columns(
 
 def bulk_values(
     expressions: Sequence[Expression],
+    are_raw: Sequence[bool],
     parameter_rows: Sequence[Sequence[Any]],
     engine: Engine,
     context: StatementContext,
-) -> tuple[list[pa.Array], dict[int, CrateError]]:
-    """Expressions for all parameter rows, as columns of their own types, and the rows with a value that cannot be converted."""
+) -> tuple[list[TargetValues], dict[int, CrateError]]:
+    """Compute expressions for all parameter rows, and find the rows with a value that cannot be converted.
+
+    The result of an expression is a list of raw values where ``are_raw`` says so, and otherwise an array of its type.
+    """
     bulk = _Bulk(columns_of_rows(parameter_rows), len(parameter_rows), engine, context, {})
     _check_parameters(expressions, len(bulk.given))
-    arrays = []
-    for expression in expressions:
+    arrays: list[TargetValues] = []
+    for expression, is_raw in zip(expressions, are_raw, strict=True):
+        if is_raw:
+            arrays.append(raw_values(bulk.raw_column(expression), None, UNDEFINED))
+            continue
         values = bulk.column(expression, expression.type)
         if isinstance(values, list):
             values = column_of_raw_values(values, expression.type, bulk.errors)
@@ -118,15 +135,22 @@ class _Bulk:
                 array = self._computed(expression)
                 return from_arrow(array, expression.type) if holds_objects(data_type) else at_rest(array, data_type)
 
-    def new_column(self, expression: Expression) -> list[Any]:
-        """An expression for a column that was new when the statement was planned: its values tell the type, or it is known by now."""
+    def raw_column(self, expression: Expression) -> TargetValues:
+        """Return an expression's raw values for a column whose type is guessed. Plain numbers may be an array."""
         match expression:
             case Literal():
-                return [expression.value] * self.count
+                return [raw_value(expression.value, expression.type)] * self.count
             case Parameter():
-                return list(values_of_column(self.given[expression.index]))
+                given = self.given[expression.index]
+                if isinstance(given, np.ndarray) and (
+                    expression.type.is_integer or expression.type.kind == "double precision"
+                ):
+                    return pa.array(given)
+                values = list(values_of_column(given))
             case _:
-                return from_arrow(self._computed(expression), expression.type)
+                values = from_arrow(self._computed(expression), expression.type)
+        is_numeric = innermost(expression.type).kind == "numeric"
+        return [raw_value(value, expression.type) for value in values] if is_numeric else values
 
     def _is_converted(self, parameter: Parameter, data_type: DataType) -> bool:
         """Whether a cast of the parameter is its conversion, which needs no engine: JSON has one kind of number, and no times."""

@@ -21,7 +21,7 @@ from cratepy.execution.access.key_reads import KeyReads
 from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
-from cratepy.execution.writes.assignments import is_constant
+from cratepy.execution.writes.assignments import is_constant, is_raw_target
 from cratepy.execution.writes.begun import BegunWrite, run_at_once
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
@@ -328,7 +328,8 @@ class Changer:
             items = await one_by_one(self.update, plan, context, parameter_rows, stops_at_error=stops_at_error)
             return _with_missing(plan, items, context, parameter_rows)
         ids, candidates = self._keys(plan, context, parameter_rows)
-        assigned, errors = bulk_values(values, parameter_rows, self._engine, context)
+        are_raw = [is_raw_target(item.name, self._layout(plan)) for item in plan.assignments]
+        assigned, errors = bulk_values(values, are_raw, parameter_rows, self._engine, context)
         if errors and not stops_at_error:
             raise errors[min(errors)]
         changes = update_changes(plan)

@@ -6,16 +6,20 @@ instead, and the caller comes again with a newer layout.
 
 from __future__ import annotations
 
+from decimal import Decimal
 from typing import Any
 
+import pyarrow as pa
+
 from cratepy.errors import ColumnUnknown, InvalidColumnName
+from cratepy.execution.writes.guesses import Guesses, keep_column, raw_values
 from cratepy.execution.writes.objects import fit_objects, guess_type, holds_objects
 from cratepy.execution.writes.row_block import RowBlock, TargetValues, json_texts
 from cratepy.execution.writes.values import at_rest, column_of_raw_values, column_of_values
 from cratepy.model.arrow import from_arrow
 from cratepy.model.names import check_column_name
 from cratepy.model.schema import SYSTEM_COLUMNS
-from cratepy.model.types import DOUBLE, UNDEFINED, DataType, is_open
+from cratepy.model.types import UNDEFINED, DataType, innermost, is_open
 
 
 def coerce_column(
@@ -31,44 +35,48 @@ def coerce_column(
 
     ``told``: the type of the values if the column was new, or of another type, when the statement was planned; undefined if they must tell. A
     new column without a value in any row is not made. ``is_raw``: lists may be of other types than the column.
+    Lists for a column whose type is guessed always hold raw values, see :mod:`cratepy.functions.exact_values`.
     """
     column = block.layout.find(name)
     if column is not None and holds_objects(column.type):
-        objects = values if isinstance(values, list) else from_arrow(values, column.type)
-        fitted, fitted_type = fit_objects(objects, name=name, data_type=column.type, errors=block.errors)
-        if fitted_type is not column.type:
-            grown[name] = fitted_type
+        objects = values if isinstance(values, list) else from_arrow(values, told or column.type)
+        fitted, data_type = fit_objects(
+            objects, name=name, data_type=column.type, errors=block.errors, guesses=Guesses(name, block)
+        )
         is_text = column.type.kind == "object"
         block.columns[column.oid] = json_texts(fitted) if is_text else column_of_values(fitted, column.type)
-        return
-    if column is None or is_open(column.type) or told is not None:
-        told = UNDEFINED if told is None else told
-        values = _plain_values(values, told)
-        found = _type_of_new(block, name, values, told)
-        if column is not None and not is_open(column.type):
-            # What it is now may be another writer's choice.
-            if column.is_widened_by(found):
-                grown[name] = DOUBLE
-                return
-        elif found.kind != "undefined" and (column is None or not is_open(found)):
+    elif column is None or is_open(column.type):
+        values = raw_values(values, told, UNDEFINED)
+        found = _type_of_new(block, name, values, told or UNDEFINED)
+        if found.kind != "undefined" and (column is None or not is_open(found)):
             grown[name] = found
-            return
-        is_raw = True
-    if column is None:
+        elif column is not None:
+            block.columns[column.oid] = column_of_raw_values(values, column.type, block.errors)
         return
-    if not isinstance(values, list):
-        block.columns[column.oid] = at_rest(values, column.type)
-    elif is_raw:
-        block.columns[column.oid] = column_of_raw_values(values, column.type, block.errors)
+    elif column.is_guessed:
+        kept = keep_column(block, column, values, told)
+        data_type = kept if isinstance(kept, DataType) else column.type
+        if not isinstance(kept, DataType):
+            block.columns[column.oid] = kept
     else:
-        block.columns[column.oid] = column_of_values(values, column.type)
+        block.columns[column.oid] = _cast_column(block, column.type, values, told, is_raw=is_raw)
+        return
+    if data_type is not column.type or any(owner == name for owner, _ in block.large_integers):
+        grown[name] = data_type
 
 
-def _plain_values(values: TargetValues, data_type: DataType) -> list[Any]:
-    """SQL values of a column whose type is told by them."""
-    if isinstance(values, list):
-        return values
-    return from_arrow(values, data_type) if data_type.kind != "undefined" else values.to_pylist()
+def _cast_column(
+    block: RowBlock, data_type: DataType, values: TargetValues, told: DataType | None, *, is_raw: bool
+) -> pa.Array:
+    """Return the values as those of a declared type."""
+    if told is not None:
+        # The column was declared after the statement had been planned.
+        values = [str(value) if type(value) is Decimal else value for value in raw_values(values, told, data_type)]
+    elif not isinstance(values, list):
+        return at_rest(values, data_type)
+    elif not is_raw:
+        return column_of_values(values, data_type)
+    return column_of_raw_values(values, data_type, block.errors)
 
 
 def _type_of_new(block: RowBlock, name: str, values: list[Any], told: DataType) -> DataType:
@@ -81,6 +89,7 @@ def _type_of_new(block: RowBlock, name: str, values: list[Any], told: DataType) 
             raise InvalidColumnName(f'"{name}" conflicts with system column')
     if all(value is None or row in block.errors for row, value in enumerate(values)):
         return UNDEFINED
-    if told.kind == "undefined" or holds_objects(told):
+    element = innermost(told)
+    if element.kind in ("undefined", "object") or (element.kind == "numeric" and element.precision is None):
         return guess_type(values, name=name, errors=block.errors)
     return told

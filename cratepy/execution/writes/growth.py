@@ -5,16 +5,19 @@ Whoever waits here for the master has to look at its rows again: another writer 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-
-import msgspec
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
 
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import ColumnValidation, RelationUnknown
 from cratepy.model.commands import AddColumns, CreatePartitions, NewPartition
+from cratepy.model.guesses import find_widened
 from cratepy.model.partitions import PartitionValues
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import BIGINT, DataType
+from cratepy.model.schema import ColumnDefinition, Keys, TableDefinition
+from cratepy.model.types import DataType
+
+#: The level of messages from which on a node widens guessed types and keeps their marks.
+_MESSAGES_NEEDED: Final = 4
 
 
 def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> TableDefinition:
@@ -23,6 +26,14 @@ def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> Tab
     if table is None:
         raise RelationUnknown(f"Relation '{name}' unknown")
     return table.definition
+
+
+def has_older_nodes(cluster: ClusterService) -> bool:
+    """Tell whether the cluster has a node that cannot widen guessed types. A node that is gone does not count."""
+    transport = cluster.transport
+    return any(
+        transport.messages(node) < _MESSAGES_NEEDED and transport.connected(node) for node in cluster.state.nodes
+    )
 
 
 async def make_partitions(
@@ -36,7 +47,12 @@ async def make_partitions(
     )
 
 
-async def grow(cluster: ClusterService, definition: TableDefinition, grown: dict[str, DataType]) -> TableDefinition:
+async def grow(
+    cluster: ClusterService,
+    definition: TableDefinition,
+    grown: dict[str, DataType],
+    large_integers: Collection[tuple[str, Keys]] = (),
+) -> TableDefinition:
     """Ask the master for new columns and new types; the definition afterwards, which has them or what others made of them.
 
     All of them are one change of the cluster state. If another writer was faster with another type, this returns its
@@ -46,15 +62,18 @@ async def grow(cluster: ClusterService, definition: TableDefinition, grown: dict
     command = AddColumns(
         table_uuid=definition.uuid,
         columns=tuple(
-            ColumnDefinition(oid=0, name=name, type=data_type, is_guessed=data_type == BIGINT)
+            ColumnDefinition(oid=0, name=name, type=data_type, is_guessed=True)
             for name, data_type in grown.items()
             if name not in columns
         ),
         object_fields=tuple(
-            msgspec.structs.replace(columns[name], type=data_type, oid=0)
-            for name, data_type in grown.items()
-            if name in columns
+            ColumnDefinition(oid=0, name=name, type=data_type) for name, data_type in grown.items() if name in columns
         ),
+        is_guessed=True,
+        widened=tuple(
+            (name, keys) for name in grown if name in columns for keys in find_widened(columns[name].type, grown[name])
+        ),
+        large_integers=tuple(sorted(large_integers)),
     )
     try:
         state = await cluster.submit(command)

@@ -34,6 +34,7 @@ from cratepy.execution.writes.block_writer import (
 )
 from cratepy.execution.writes.bulk_rows import bulk_columns
 from cratepy.execution.writes.growth import definition_of
+from cratepy.execution.writes.guesses import raw_targets, target_values
 from cratepy.execution.writes.in_order import leave_out_after_failure
 from cratepy.execution.writes.layout import Layouts, TableLayout
 from cratepy.execution.writes.program import RowPrograms, insert_program, row_insert
@@ -42,9 +43,6 @@ from cratepy.execution.writes.router import WriteRouter
 from cratepy.execution.writes.row_block import TargetValues
 from cratepy.execution.writes.row_expressions import computed
 from cratepy.execution.writes.single_changes import SingleChanges
-from cratepy.execution.writes.values import (
-    values_of,
-)
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.plan import InsertPlan, QueryPlan, StatementContext
 
@@ -105,7 +103,8 @@ class Inserter:
         return self._router.begin_row(layout.definition, place, "insert", *row, outcome_of)
 
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
-        columns, count = await computed(context, _values, plan, context)
+        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+        columns, count = await computed(context, _values, plan, layout, context)
         program = insert_program(plan)
         # Parameters come as the client sent them.
         block, begun = await self._blocks.build_and_begin(
@@ -276,13 +275,15 @@ def _skipped(is_refused: bool) -> int | CrateError:
     return 0 if is_refused else 1
 
 
-def _values(plan: InsertPlan, context: StatementContext) -> tuple[list[TargetValues], int]:
+def _values(plan: InsertPlan, layout: TableLayout, context: StatementContext) -> tuple[list[TargetValues], int]:
     """The target columns of a VALUES list as SQL values."""
     if plan.columns_data is not None:
         return list(plan.columns_data), len(plan.columns_data[0])
     assert plan.rows is not None
     width = len(plan.targets)
-    values = values_of([expression for row in plan.rows for expression in row], context)
+    expressions = [expression for row in plan.rows for expression in row]
+    raw = raw_targets(plan, layout)
+    values = target_values(expressions, [name in raw for name in plan.targets] * len(plan.rows), context)
     return [values[i::width] for i in range(width)], len(plan.rows)
 
 

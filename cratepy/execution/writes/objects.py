@@ -12,17 +12,21 @@ table get their types in the same way, except that one which is only NULL is not
 from __future__ import annotations
 
 from dataclasses import field
+from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
 
 from cratepy import limits
 from cratepy.errors import BadRequest, ConversionError, CrateError, SQLParseError
+from cratepy.execution.writes.guesses import Guesses
 from cratepy.execution.writes.values import convert_raw
 from cratepy.functions.casts import plain_text
+from cratepy.functions.exact_values import EXACT_INTEGER_MAX, ValueChanged, keep_value, refusal
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.arrow import spell_non_finite
 from cratepy.model.names import check_key_name
+from cratepy.model.schema import Keys
 from cratepy.model.types import (
     BIGINT,
     BOOLEAN,
@@ -33,12 +37,17 @@ from cratepy.model.types import (
     DataType,
     Field,
     array_of,
+    innermost,
     is_open,
+    numeric,
     stored_common_type,
 )
 from cratepy.records import dataclass
 
-_NEW_TYPES: Final[dict[type, DataType]] = {int: BIGINT, float: DOUBLE, str: TEXT, bool: BOOLEAN}
+_NEW_TYPES: Final[dict[type, DataType]] = {int: BIGINT, float: DOUBLE, Decimal: DOUBLE, str: TEXT, bool: BOOLEAN}
+#: The digits of a guessed numeric, and how many of them are decimal places unless a value has more.
+_NUMERIC_DIGITS: Final = 38
+_NUMERIC_SCALE: Final = 18
 _BIGINT_LIMIT: Final = 2**63
 _EXACT: Final[dict[str, tuple[type, int]]] = {
     **{kind: (int, high + 1) for kind, (_, high) in INTEGER_RANGES.items() if kind not in ("date", "regclass")},
@@ -57,6 +66,8 @@ class _Object:
     #: The parts whose values may be taken as they are, if they are of exactly this Python type (and, whole numbers, below
     #: this bound): what most objects are made of.
     exact: dict[str, tuple[type, int]] = field(default_factory=dict)
+    #: Its path in the column.
+    keys: Keys = ()
 
 
 @dataclass(slots=True)
@@ -64,7 +75,15 @@ class _Array:
     element: _Shape
 
 
-_Shape = DataType | _Object | _Array
+@dataclass(slots=True)
+class _Guessed:
+    """A key that holds no objects and whose type was guessed. The type is replaced when a value widens it."""
+
+    type: DataType
+    keys: Keys
+
+
+_Shape = DataType | _Object | _Array | _Guessed
 
 
 class _Mismatch(Exception):
@@ -80,11 +99,15 @@ def holds_objects(data_type: DataType) -> bool:
 
 
 def fit_objects(
-    values: list[Any], *, name: str, data_type: DataType, errors: dict[int, CrateError]
+    values: list[Any], *, name: str, data_type: DataType, errors: dict[int, CrateError], guesses: Guesses | None = None
 ) -> tuple[list[Any], DataType]:
-    """The values fitted to the column's type, and the type grown by their new keys (the same object if there are none)."""
-    shape = _shape(data_type)
-    fitter = _Fitter(name)
+    """Return the values fitted to the column's type, and the type with their new keys and the keys that they widen.
+
+    The type is the same object if nothing has changed. Without ``guesses`` the column is new: all its keys are guessed.
+    """
+    guesses = guesses or Guesses(name)
+    shape = _shape(data_type, (), guesses)
+    fitter = _Fitter(name, guesses)
     fitted: list[Any] = []
     for row, value in enumerate(values):
         if value is None or row in errors:
@@ -109,13 +132,15 @@ def guess_type(values: list[Any], *, name: str, errors: dict[int, CrateError]) -
     """
     kinds = set(map(type, values))
     kinds.discard(type(None))
+    if Decimal in kinds and (long_decimals := _type_of_long_decimals(values)) is not None:
+        return long_decimals
     if len(kinds) == 1:
         plain = _NEW_TYPES.get(next(iter(kinds)))
         if plain == BIGINT and any(value is not None and _is_long(value) for value in values):
             return LONG_INTEGER
         if plain is not None:
             return plain
-    fitter = _Fitter(name)
+    fitter = _Fitter(name, Guesses(name))
     shape: _Shape = UNDEFINED
     for row, value in enumerate(values):
         if value is None or row in errors:
@@ -132,6 +157,18 @@ def guess_type(values: list[Any], *, name: str, errors: dict[int, CrateError]) -
     return data_type
 
 
+def _type_of_long_decimals(values: list[Any]) -> DataType | None:
+    """Return a numeric type if a decimal has more digits than a double holds; otherwise None."""
+    decimals = [value for value in values if type(value) is Decimal and value.is_finite()]
+    try:
+        keep_value(decimals, array_of(DOUBLE))
+    except ValueChanged:
+        places = max(-int(value.as_tuple().exponent) for value in decimals)
+        room = _NUMERIC_DIGITS - max(1, *(value.adjusted() + 1 for value in decimals))
+        return numeric(_NUMERIC_DIGITS, max(0, min(max(places, _NUMERIC_SCALE), room)))
+    return None
+
+
 def _widened(known: _Shape, new: _Shape) -> _Shape:
     """The shape of a column after one more value."""
     if isinstance(known, _Array) and isinstance(new, _Array):
@@ -145,8 +182,9 @@ def _widened(known: _Shape, new: _Shape) -> _Shape:
 
 
 class _Fitter:
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, guesses: Guesses) -> None:
         self._name = name
+        self._guesses = guesses
         self.has_new_parts = False
 
     def fit_column(self, value: Any, shape: _Shape) -> Any:
@@ -160,8 +198,8 @@ class _Fitter:
                 if not isinstance(value, list):
                     raise _Mismatch
                 return [None if item is None else self.fit_column(item, element) for item in value]
-            case DataType():
-                return convert_raw(value, shape)
+            case _:
+                return self._fit(value, shape, self._name, depth=0)
 
     def _fit_object(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
         if depth > limits.OBJECT_DEPTH_MAX:
@@ -175,6 +213,10 @@ class _Fitter:
                 fitted[key] = None
             elif type(known) is DataType and is_open(known):
                 fitted[key] = self._fit_new(key, part, shape, path, depth=depth)
+            elif type(known) is _Guessed:
+                fitted[key] = self._keep(part, known, shape)
+            elif type(known) is not DataType and self._guesses.is_guessed((*shape.keys, key)):
+                fitted[key] = self._keep_objects(part, known, (*shape.keys, key), f"{path}['{key}']", depth=depth)
             elif depth > 1:
                 fitted[key] = self._fit(part, known, f"{path}['{key}']", depth=depth)
             else:
@@ -195,13 +237,40 @@ class _Fitter:
             return self._ignored(part, depth)
         if is_new:
             check_key_name(key)
-        found = UNDEFINED if part is None else self.shape_of(part)
-        fitted = None if part is None else self._fit(part, found, f"{path}['{key}']", depth=depth)
-        told = _grown(found, None)
-        if told != shape.parts.get(key):
-            shape.parts[key] = told if is_open(told) else found
+        keys = (*shape.keys, key)
+        told = UNDEFINED if part is None else _grown(self.shape_of(part), None)
+        found: _Shape = told
+        fitted = part
+        if holds_objects(told):
+            found = _shape(told, keys, self._guesses)
+            fitted = self._keep_objects(part, found, keys, f"{path}['{key}']", depth=depth)
+        elif not is_open(told):
+            found = _Guessed(told, keys)
+            fitted = self._keep(part, found, shape)
+        if found != shape.parts.get(key):
+            shape.parts[key] = found
             self.has_new_parts = True
         return fitted
+
+    def _keep(self, value: Any, guessed: _Guessed, owner: _Object) -> Any:
+        """Return the value of a key with a guessed type as JSON holds it; the type is widened if that is needed."""
+        kept, data_type = self._guesses.keep(value, guessed.type, guessed.keys)
+        if data_type is not guessed.type:
+            guessed.type = data_type
+            owner.exact.pop(guessed.keys[-1], None)
+            self.has_new_parts = True
+        if innermost(data_type) == LONG_INTEGER:
+            return _as_integers(kept)  # JSON has whole numbers of any size.
+        return spell_non_finite(kept)
+
+    def _keep_objects(self, value: Any, shape: _Shape, keys: Keys, path: str, *, depth: int) -> Any:
+        """Fit the value of a key that was guessed to be an object or an array of them. A string is not parsed."""
+        if type(shape) is _Object and type(value) is dict:
+            return self._fit_object(value, shape, path, depth=depth + 1)
+        if type(shape) is _Array and type(value) is list:
+            element = shape.element
+            return [None if v is None else self._keep_objects(v, element, keys, path, depth=depth) for v in value]
+        raise refusal(self._name, keys, value, _grown(shape, None), "the value is of another type")
 
     def _ignored(self, value: Any, depth: int) -> Any:
         """What is in an ignored object stays as it is, but whoever reads it must be able to decode it."""
@@ -225,6 +294,8 @@ class _Fitter:
                 if not isinstance(value, list):
                     raise _Mismatch
                 return [None if item is None else self._fit(item, element, path, depth=depth) for item in value]
+            case _Guessed():
+                raise AssertionError("a guessed key is fitted by its object")
             case DataType():
                 if _NEW_TYPES.get(type(value)) == shape:
                     if type(value) is int and not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT:
@@ -256,6 +327,12 @@ class _Fitter:
         if found is None:
             raise _Mismatch
         return LONG_INTEGER if found == BIGINT and _is_long(value) else found
+
+
+def _as_integers(value: Any) -> Any:
+    if isinstance(value, list):
+        return [_as_integers(item) for item in value]
+    return None if value is None else int(value)
 
 
 def _is_long(value: int) -> bool:
@@ -310,19 +387,21 @@ def _as_object(value: Any) -> dict[str, Any]:
 # --- types and shapes ------------------------------------------------------------------------------------------------
 
 
-def _shape(data_type: DataType) -> _Shape:
+def _shape(data_type: DataType, keys: Keys, guesses: Guesses) -> _Shape:
     if data_type.kind == "object":
-        parts = {part.name: _shape(part.type) for part in data_type.fields}
-        exact = {
-            part.name: _EXACT[part.type.kind]
-            for part in data_type.fields
-            if part.type.kind in _EXACT and part.type.length is None
-        }
-        return _Object(data_type.policy or "dynamic", parts, exact)
+        shape = _Object(data_type.policy or "dynamic", {}, {}, keys)
+        for part in data_type.fields:
+            inner = (*keys, part.name)
+            known = shape.parts[part.name] = _shape(part.type, inner, guesses)
+            if part.type.kind == "bigint" and type(known) is _Guessed and not guesses.may_be_large(inner):
+                shape.exact[part.name] = (int, EXACT_INTEGER_MAX)
+            elif part.type.kind in _EXACT and part.type.length is None:
+                shape.exact[part.name] = _EXACT[part.type.kind]
+        return shape
     if data_type.kind == "array" and holds_objects(data_type):
         assert data_type.element is not None
-        return _Array(_shape(data_type.element))
-    return data_type
+        return _Array(_shape(data_type.element, keys, guesses))
+    return _Guessed(data_type, keys) if guesses.is_guessed(keys) and not is_open(data_type) else data_type
 
 
 def _grown(shape: _Shape, data_type: DataType | None) -> DataType:
@@ -334,6 +413,8 @@ def _grown(shape: _Shape, data_type: DataType | None) -> DataType:
             return DataType("object", fields=fields, policy=policy)
         case _Array(element):
             return array_of(_grown(element, None if data_type is None else data_type.element))
+        case _Guessed(guessed):
+            return guessed
         case DataType():
             return shape
 

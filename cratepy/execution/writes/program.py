@@ -21,6 +21,7 @@ from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.engine.constants import constant_values
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.column_changes import find_column_conflict
+from cratepy.execution.writes.guesses import keep_by_row
 from cratepy.execution.writes.identity import TakeIds, id_by_row, is_placed_by_row, place_by_row, set_ids
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.row_block import RowBlock
@@ -37,20 +38,24 @@ from cratepy.execution.writes.steps import (
     required_by_row,
     run_checks,
 )
-from cratepy.execution.writes.values import ByRow, by_row, convert_raw, exact_types
+from cratepy.execution.writes.values import ByRow, convert_raw, exact_types
 from cratepy.functions.evaluate import value_of
+from cratepy.functions.exact_values import raw_value
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.expressions import Expression, Literal, Parameter
+from cratepy.model.guesses import find_widened
 from cratepy.model.names import RelationName
 from cratepy.model.plan import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.relations import Item
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
-from cratepy.model.types import DataType, Field
+from cratepy.model.types import UNDEFINED, DataType, Field, innermost
 from cratepy.records import dataclass
 from cratepy.storage.plain_rows import PlainRow
 
+#: The Python types of raw values, which a guessed column takes without a cast.
+_RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
 #: What the steps of one row raise if it has to go in columns.
 _NOT_BY_ROW: Final = (
     TooLargeForEventLoop,
@@ -235,7 +240,15 @@ class RowInsert:
 
 
 def _given(value: Any, data_type: DataType) -> Any:
-    return value if value is None or type(value) in exact_types(data_type.kind) else convert_raw(value, data_type)
+    is_exact = value is None or type(value) in exact_types(data_type.kind) or data_type is UNDEFINED
+    return value if is_exact else convert_raw(value, data_type)
+
+
+def _on_raw_value(keep: ByRow, data_type: DataType) -> ByRow:
+    """Return ``keep``, which takes raw values, as a function of SQL values of the type."""
+    if innermost(data_type).kind != "numeric":
+        return keep
+    return lambda value: keep(raw_value(value, data_type))
 
 
 def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
@@ -257,9 +270,12 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
     computed = []
     for name, expression in values.items():
         place = layout.position_by_name[name]
-        fit = by_row(layout.columns[place].type)
+        column = layout.columns[place]
+        fit = keep_by_row(column)
         if fit is None:
             return None
+        if column.is_guessed:
+            fit = _on_raw_value(fit, expression.type)
         match expression:
             case Literal():
                 try:
@@ -267,7 +283,8 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
                 except _NOT_BY_ROW:
                     return None
             case Parameter(index, data_type):
-                parameters.append((place, index, data_type, exact_types(data_type.kind), fit))
+                exact = _RAW_TYPES if column.is_guessed else exact_types(data_type.kind)
+                parameters.append((place, index, data_type, exact, fit))
             case _:
                 computed.append((place, expression, fit))
     steps = _row_steps(plan.generated, plan.checks, values.keys(), layout)
@@ -296,15 +313,24 @@ def row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
     """The changes for one row of this version of the table; None if they need columns."""
     if not is_placed_by_row(layout) or layout.has_costly_analyzers or changes.find_conflict(layout) is not None:
         return None
-    fits = {column.name: by_row(column.type) for column in layout.columns}
+    if any(find_widened(old.type, layout.by_oid.get(old.oid, old).type) for old in changes.table_columns):
+        return None
+    fits = {column.name: keep_by_row(column) for column in layout.columns}
     # Columns of the proposed row have the negative ids.
     known = {*layout.by_oid, *(-oid for oid in layout.by_oid)}
     assignments = []
     for item in changes.assignments:
         fit, column = fits.get(item.name), layout.find(item.name)
-        if fit is None or column is None or not is_computed_by_row(item.expression, column.type, known):
+        if fit is None or column is None:
             return None
-        assignments.append((layout.position_by_name[item.name], item.expression, fit))
+        expression = item.expression
+        if not is_computed_by_row(expression, expression.type if column.is_guessed else column.type, known):
+            return None
+        if column.is_guessed:
+            fit = _on_raw_value(fit, expression.type)
+            if isinstance(expression, Parameter):
+                expression = Parameter(expression.index, UNDEFINED)
+        assignments.append((layout.position_by_name[item.name], expression, fit))
     steps = _row_steps(changes.generated, changes.checks, {item.name for item in changes.assignments}, layout)
     if steps is None or None in fits.values():
         return None

@@ -16,6 +16,7 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.model.partitions import PartitionValues
+from cratepy.model.schema import Keys
 from cratepy.records import dataclass
 
 #: The values of one target column: SQL values, or an array in flight or at rest.
@@ -46,6 +47,10 @@ class RowBlock:
     shards: np.ndarray[Any, np.dtype[np.int64]] = field(default_factory=lambda: np.zeros(0, dtype=np.int64))
     #: Of a partitioned table; its places are known when all of these partitions are there.
     partitioned: PartitionedRows | None = None
+    #: A node of the cluster can neither widen a type nor record large integers.
+    has_older_nodes: bool = False
+    #: The guessed integers, by column name, that get their first value beyond 2**53 from these rows.
+    large_integers: set[tuple[str, Keys]] = field(default_factory=set)
 
     def good_rows(self) -> np.ndarray[Any, np.dtype[np.int64]] | None:
         """The places of the rows without an error; None if all are good."""

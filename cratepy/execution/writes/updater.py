@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import field
+from functools import partial
 
 import msgspec
 import numpy as np
@@ -31,12 +32,13 @@ from cratepy.execution.access.row_reader import Row, RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.assignments import changed_rows
 from cratepy.execution.writes.column_changes import column_conflict
-from cratepy.execution.writes.growth import definition_of, grow
+from cratepy.execution.writes.growth import definition_of, grow, has_older_nodes
 from cratepy.execution.writes.layout import Layouts, TableLayout
 from cratepy.execution.writes.parts import RowWrites
 from cratepy.execution.writes.program import Changes
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.router import WriteRouter
+from cratepy.execution.writes.row_block import TargetValues
 from cratepy.execution.writes.row_expressions import columns_of, computed, evaluate
 from cratepy.execution.writes.values import column_of_values
 from cratepy.model.plan import StatementContext
@@ -130,7 +132,7 @@ class Updater:
         context: StatementContext,
         *,
         proposed: Mapping[int, pa.Array] | None = None,
-        assigned: Sequence[pa.Array] | None = None,
+        assigned: Sequence[TargetValues] | None = None,
         refused: Mapping[int, CrateError] | None = None,
         wants_rows: bool = False,
         stops_at_error: bool = False,
@@ -163,7 +165,7 @@ class Updater:
                     continue
                 block, grown = await computed(
                     context,
-                    changed_rows,
+                    partial(changed_rows, has_older_nodes=has_older_nodes(self._cluster)),
                     layout,
                     found.columns,
                     len(found.positions),
@@ -171,10 +173,10 @@ class Updater:
                     self._engine,
                     context,
                     _taken(others, found.positions),
-                    None if assigned is None else [array.take(pa.array(found.positions)) for array in assigned],
+                    None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
                 )
                 if grown:
-                    await grow(self._cluster, layout.definition, grown)
+                    await grow(self._cluster, layout.definition, grown, block.large_integers)
                     pending = now + pending
                     stuck_rounds = _counted(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
                     continue
@@ -382,6 +384,10 @@ def _recheck_columns(recheck: Recheck, found: ReadRows, places: pa.Array) -> dic
 def _taken(columns: Mapping[int, pa.Array], positions: list[int]) -> dict[int, pa.Array]:
     places = pa.array(positions, type=pa.int64())
     return {key: array.take(places) for key, array in columns.items()}
+
+
+def _take_rows(values: TargetValues, positions: list[int]) -> TargetValues:
+    return [values[row] for row in positions] if isinstance(values, list) else values.take(pa.array(positions))
 
 
 def _first_of_each(pending: list[int], ids: Sequence[str], *, keeps_order: bool) -> tuple[list[int], list[int]]:

@@ -52,6 +52,8 @@ class Context:
         self.open_views: list[RelationName] = []
         #: The statement writes what it reads, so types of files are inferred from all their rows.
         self.stores_rows = False
+        #: The ids of the columns of files whose types were inferred, and not given in ``types``.
+        self.guessed_ids: set[int] = set()
         self.notices: list[str] = []
         #: The names of a WITH that stands before an INSERT, UPDATE or DELETE.
         self.with_names: dict[str, WithBinding] = {}

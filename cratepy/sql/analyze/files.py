@@ -36,6 +36,8 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
     context.is_cacheable = False
     context.notices += table.notices
     columns = tuple(ScanColumn(context.next_id(), c.name, c.type, c.source) for c in table.columns)
+    given = {field.name for field in call.types}
+    context.guessed_ids.update(column.id for column in columns if column.name not in given)
     return ExternalScan(table=RelationName("", node.name[-1]), columns=columns, origin=table)
 
 

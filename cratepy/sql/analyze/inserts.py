@@ -13,11 +13,12 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.model.expressions import Column, Expression, Literal
+from cratepy.model.guesses import declared_type, takes_raw_values, widen
 from cratepy.model.plan import ConflictAction, InsertPlan
 from cratepy.model.relations import Item, OutputColumn, Project, Relation
-from cratepy.model.schema import NEW_COLUMN_IDS, TableDefinition, primary_key_name
+from cratepy.model.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.subcolumns import split_path
-from cratepy.model.types import UNDEFINED, DataType, Field, is_open, stored_common_type
+from cratepy.model.types import UNDEFINED, DataType, Field, innermost, is_open, stored_common_type
 from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
@@ -32,14 +33,15 @@ from cratepy.sql.analyze.statements import (
 )
 from cratepy.sql.analyze.targets import (
     assignment,
+    cast_declared,
     dynamic_type,
     has_fraction,
     highest_oid,
     returned_columns,
     returning_items,
     target_names,
+    without_cast,
 )
-from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
 
 
@@ -59,12 +61,12 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
     if node.rows is not None:
         _check_width(table, targets, len(node.rows.columns), None)
         targets, types = targets[: len(node.rows.columns)], types[: len(node.rows.columns)]
+        columns_data = literal_columns(context, table, targets, types, node.rows)
         # Kind "n": numbers with a point.
         types = [
-            UNDEFINED if "n" in kinds and _is_guessed(table, name) else kind
+            widen(kind) if "n" in kinds and _may_widen(table, name) else kind
             for name, kind, kinds in zip(targets, types, node.rows.kinds, strict=True)
         ]
-        columns_data = literal_columns(context, table, targets, types, node.rows)
     else:
         assert node.query is not None
         values = _plain_values(node.query)
@@ -79,6 +81,10 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
     if rows is not None:
         _check_key_values(table, targets, rows, numbered)
         rows, types = _with_new_types(context, rows, types)
+        types = [
+            widen(kind) if _may_widen(table, name) and any(has_fraction(row[place]) for row in rows) else kind
+            for place, (name, kind) in enumerate(zip(targets, types, strict=True))
+        ]
     elif query is not None:
         types = [column.type for column in query.columns]
     added = tuple(Field(name, kind) for name, kind in zip(targets, types, strict=True) if _is_new(table, name, kind))
@@ -105,15 +111,19 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
 def _with_new_types(
     context: Context, rows: tuple[tuple[Expression, ...], ...], types: list[DataType]
 ) -> tuple[tuple[tuple[Expression, ...], ...], list[DataType]]:
-    """The values of columns that are new cast to one type per column; undefined if the values must tell it."""
+    """Choose one type for each new column; undefined if the values must tell it. The values are not cast to it."""
     places = [place for place, kind in enumerate(types) if kind.kind == "undefined"]
     if not places:
         return rows, types
     types = list(types)
     for place in places:
-        types[place] = functools.reduce(stored_common_type, (dynamic_type(row[place].type) for row in rows))
+        given = [row[place].type for row in rows]
+        if not any(map(_is_open_numeric, given)):
+            types[place] = functools.reduce(stored_common_type, map(dynamic_type, given))
     return tuple(
-        tuple(cast_to(context, value, types[place]) if place in places else value for place, value in enumerate(row))
+        tuple(
+            without_cast(context, value, types[place]) if place in places else value for place, value in enumerate(row)
+        )
         for row in rows
     ), types
 
@@ -133,8 +143,18 @@ def _target_type(table: TableDefinition, name: str) -> DataType:
 
 
 def _is_guessed(table: TableDefinition, name: str) -> bool:
+    """Tell whether the table has the column, and its values are stored under a guessed type without a cast."""
     column = table.column(name)
-    return column is not None and column.is_guessed
+    return column is not None and column.is_guessed and takes_raw_values(column)
+
+
+def _may_widen(table: TableDefinition, name: str) -> bool:
+    return _is_guessed(table, name) and innermost(_target_type(table, name)).is_integer
+
+
+def _is_open_numeric(kind: DataType) -> bool:
+    """Tell whether the type is a numeric without precision. Only its values show which type holds them."""
+    return innermost(kind).kind == "numeric" and innermost(kind).precision is None
 
 
 def _is_new(table: TableDefinition, name: str, kind: DataType) -> bool:
@@ -205,9 +225,6 @@ def _rows(
                 for name, kind, node in zip(targets, types, row, strict=True)
             )
         )
-    for place, name in enumerate(targets):
-        if _is_guessed(table, name) and any(row[place].type != types[place] for row in rows):
-            types[place] = UNDEFINED
     return None if a.applies else tuple(rows)
 
 
@@ -233,10 +250,13 @@ def _value(
                 f"quotes: '{node.parts[-1]}'"
             ) from error
         raise
-    if kind.kind == "undefined" or (_is_guessed(table, name) and has_fraction(expression)):
+    column = table.column(name)
+    if column is None or kind.kind == "undefined":
         return expression
+    if takes_raw_values(column):
+        return without_cast(context, expression, kind)
     try:
-        return cast_to(context, expression, kind)
+        return cast_declared(context, expression, column, kind)
     except SQLParseError as error:
         if kind.kind == "float_vector" and isinstance(expression, Literal) and isinstance(expression.value, list):
             if kind.length is not None and len(expression.value) != kind.length:
@@ -267,10 +287,7 @@ def _source_query(
     needs_cast = False
     for column, kind, name in zip(result.columns, types, targets, strict=False):
         plain = Column(column.id, column.name, column.type)
-        is_new = kind.kind == "undefined" or (_is_guessed(table, name) and has_fraction(plain))
-        wanted = dynamic_type(column.type) if is_new else kind
-        if wanted.kind == "undefined":
-            wanted = column.type
+        wanted = _wanted_of_query(table.column(name), kind, column.type)
         if column.type == wanted:
             items.append(Item(column.id, name, plain))
             continue
@@ -288,6 +305,21 @@ def _source_query(
     return AnalyzedQuery(
         relation=relation, columns=columns if needs_cast else result.columns, tables=tuple(context.tables)
     )
+
+
+def _wanted_of_query(target: ColumnDefinition | None, kind: DataType, source: DataType) -> DataType:
+    """Return the type to which a query's column is cast. For a guessed target no cast may change a value."""
+    if source == kind:
+        return source
+    if target is not None and not takes_raw_values(target):
+        return declared_type(target, kind)
+    if _is_open_numeric(source):
+        return source
+    if kind.kind == "undefined":
+        wanted = dynamic_type(source)
+        return source if wanted.kind == "undefined" else wanted
+    is_plain = source.is_integer or source.kind in ("text", "character")
+    return kind if source.kind == "undefined" or (is_plain and dynamic_type(source) == kind) else source
 
 
 def _conflict(
@@ -318,7 +350,12 @@ def _conflict(
     )
     scope.excluded = dict(excluded)
     for place, new in enumerate(added):
-        scope.excluded[new.name] = Column(-(NEW_COLUMN_IDS + place), new.name, new.type)
+        proposed = Column(-(NEW_COLUMN_IDS + place), new.name, new.type)
+        if not _is_guessed(table, new.name) or _target_type(table, new.name).kind == "undefined":
+            kind = UNDEFINED if _is_open_numeric(new.type) else new.type
+            scope.excluded[new.name] = msgspec.structs.replace(proposed, type=kind)
+        elif _may_widen(table, new.name) and has_fraction(proposed):
+            scope.excluded[new.name] = msgspec.structs.replace(proposed, type=widen(_target_type(table, new.name)))
     a = ExpressionAnalyzer(context, scope, place="SET")
     items = tuple(assignment(context, table, a, target, node) for target, node in written.assignments)
     condition = None if written.where is None else Item(context.next_id(), "condition", a.condition(written.where))

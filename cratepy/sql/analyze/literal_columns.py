@@ -6,12 +6,14 @@ by value with the same casts that a literal in an expression gets.
 
 from __future__ import annotations
 
+from decimal import Decimal
 from typing import Any, Final
 
 from cratepy.errors import ConversionError, CrateError, NotNullViolation, SQLParseError
 from cratepy.functions.casts import convert
 from cratepy.functions.parsing import plain_timestamp
 from cratepy.functions.values import INTEGER_RANGES
+from cratepy.model.guesses import declared_type, takes_raw_values
 from cratepy.model.schema import TableDefinition
 from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, TEXT, DataType
 from cratepy.sql.analyze.context import Context
@@ -33,8 +35,20 @@ def literal_columns(
     for name, kind, values, kinds in zip(targets, types, rows.columns, rows.kinds, strict=True):
         if name in table.primary_key and None in values:
             raise NotNullViolation("A primary key value must not be NULL")
-        columns.append(_column(values, kinds, kind))
+        column = table.column(name)
+        if column is None or takes_raw_values(column):
+            columns.append(_raw_column(values, kinds, kind))
+        else:
+            columns.append(_column(values, kinds, declared_type(column, kind)))
     return tuple(columns)
+
+
+def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> list[Any]:
+    """Return the literals without a cast, for a column whose type is guessed. Numbers with a point are still text."""
+    if "n" not in kinds:
+        return values
+    read = Decimal if guessed.kind == "numeric" else float
+    return [read(value) if type(value) is str else value for value in values]
 
 
 def _column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[Any]:
@@ -65,14 +79,13 @@ def _converted(value: Any, kinds: frozenset[str], target: DataType) -> Any:
         value = float(value)
     elif source == NUMERIC:
         value = str(value)
-    wanted = target if target.kind != "undefined" else _dynamic(source)
     try:
-        return convert(value, source, wanted, is_implicit=True)
+        return convert(value, source, target, is_implicit=True)
     except CrateError as error:
         if "too long" in error.message or "length" in error.message:
             raise SQLParseError(error.message) from error
         shown = f"'{value}'" if isinstance(value, str) and source == TEXT else str(value)
-        raise ConversionError(f"Cannot cast `{shown}` of type `{source.name}` to type `{wanted.name}`") from error
+        raise ConversionError(f"Cannot cast `{shown}` of type `{source.name}` to type `{target.name}`") from error
 
 
 def _timestamp(text: str, target: DataType) -> int:
@@ -82,10 +95,6 @@ def _timestamp(text: str, target: DataType) -> int:
         return plain
     result: int = _converted(text, frozenset("s"), target)
     return result
-
-
-def _dynamic(source: DataType) -> DataType:
-    return BIGINT if source == INTEGER else DOUBLE if source == NUMERIC else source
 
 
 def _source(value: Any, kinds: frozenset[str]) -> DataType:

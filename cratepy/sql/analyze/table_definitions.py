@@ -18,9 +18,10 @@ from cratepy.errors import (
 from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.commands import CreateTable
 from cratepy.model.expressions import Column
+from cratepy.model.guesses import as_guessed
 from cratepy.model.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.plan import CommandPlan, InsertPlan
-from cratepy.model.relations import output_columns
+from cratepy.model.relations import Project, Relation, children, output_columns
 from cratepy.model.routing import routing_shards_of
 from cratepy.model.schema import (
     SYSTEM_COLUMNS,
@@ -396,6 +397,16 @@ def checked_shards(value: object) -> int:
 # --- CREATE TABLE AS -------------------------------------------------------------------------------------------------
 
 
+def _find_guessed_ids(context: Context, relation: Relation) -> set[int]:
+    """Return the ids under which the relation passes on columns of files whose types were inferred."""
+    found = context.guessed_ids.union(*(_find_guessed_ids(context, child) for child in children(relation)))
+    if isinstance(relation, Project):
+        found |= {
+            item.id for item in relation.items if isinstance(item.expression, Column) and item.expression.id in found
+        }
+    return found
+
+
 def create_table_as(context: Context, node: statement_tree.CreateTableNode, query: tree.Query) -> AnalyzedCreateTableAs:
     """The command and the insert of a CREATE TABLE AS."""
     name = context.catalog.new_relation(node.name)
@@ -403,6 +414,7 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
     if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     result = analyze_query(context, query, parent=None, with_names={})
+    guessed = _find_guessed_ids(context, result.relation)
     columns: list[ColumnDefinition] = []
     for oid, column in enumerate(result.columns, 1):
         if any(known.name == column.name for known in columns):
@@ -411,7 +423,8 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
         is_open_numeric = column.type.kind == "numeric" and column.type.precision is None
         kind = numeric(38, 18) if is_open_numeric else column.type
         check_storable(kind)
-        columns.append(ColumnDefinition(oid=oid, name=column.name, type=kind))
+        defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
+        columns.append(as_guessed(defined) if column.id in guessed else defined)
     definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=tuple(columns))
     definition = _with_layout(context, definition, node, {})
     plan = InsertPlan(

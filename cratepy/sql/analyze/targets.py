@@ -13,18 +13,30 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
-from cratepy.model.expressions import Expression, Literal
+from cratepy.model.expressions import Expression, Literal, Parameter
+from cratepy.model.guesses import declared_type, is_guessed_at
 from cratepy.model.names import check_column_name
 from cratepy.model.relations import Item, OutputColumn
-from cratepy.model.schema import SYSTEM_COLUMNS, ColumnDefinition, TableDefinition
-from cratepy.model.types import BIGINT, DOUBLE, LONG_INTEGER, TEXT, UNDEFINED, DataType, array_of, common_type, is_open
+from cratepy.model.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
+from cratepy.model.types import (
+    BIGINT,
+    DOUBLE,
+    LONG_INTEGER,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    array_of,
+    common_type,
+    innermost,
+    is_open,
+)
 from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.scope import Scope, TableSource
 from cratepy.sql.analyze.storable import check_storable
-from cratepy.sql.analyze.typing import cast_to
+from cratepy.sql.analyze.typing import cast_to, exact_number, settled
 from cratepy.sql.parse import tree
 
 
@@ -89,7 +101,38 @@ def has_fraction(expression: Expression) -> bool:
     """Whether the value may be no whole number."""
     if isinstance(expression, Literal) and isinstance(expression.value, float):
         return not expression.value.is_integer()
-    return expression.type.is_numeric and not expression.type.is_integer
+    element = innermost(expression.type)
+    return element.is_numeric and not element.is_integer
+
+
+def without_cast(context: Context, expression: Expression, guessed: DataType) -> Expression:
+    """Return the expression for a place whose type is guessed. The writer decides about each of its values.
+
+    A parameter without a type is described to the client as one of the guessed type.
+    """
+    if isinstance(expression, Parameter) and expression.type.kind == "undefined":
+        return cast_to(context, expression, guessed)
+    if isinstance(expression, Literal) and expression.written is not None and guessed.kind == "numeric":
+        return exact_number(expression)
+    return settled(expression)
+
+
+def cast_declared(
+    context: Context, expression: Expression, column: ColumnDefinition, kind: DataType, keys: Keys = ()
+) -> Expression:
+    """Cast the expression to ``kind``, the type at ``keys`` of the column, but leave guessed keys as they are."""
+    return (
+        expression
+        if expression.type == kind and not isinstance(expression, Parameter)
+        else cast_to(context, expression, declared_type(column, kind, keys))
+    )
+
+
+def _keys_of(target: tree.Node) -> Keys:
+    """Return the keys of objects in the left side of an assignment, without the indexes of arrays."""
+    if not isinstance(target, tree.Subscript):
+        return ()
+    return (*_keys_of(target.base), *((target.index.value,) if isinstance(target.index, tree.StringWord) else ()))
 
 
 def assignment(
@@ -109,13 +152,22 @@ def assignment(
             value = schema_text.default_expression(context, column.default_sql, kind)
         return Item(context.next_id(), name, value)
     expression = a.analyze(node)
-    is_fraction = column is not None and column.is_guessed and kind == column.type and has_fraction(expression)
-    if is_open(kind) or is_fraction:
+    keys = _keys_of(target)
+    is_guessed = column is not None and is_guessed_at(column, keys)
+    if (is_guessed and not is_open(kind) and innermost(kind).kind != "object") or (
+        is_open(kind) and not keys and innermost(expression.type).kind == "numeric"
+    ):
+        return Item(context.next_id(), name, without_cast(context, expression, kind))
+    if is_open(kind):
         # A new part or column: its type is the expression's, or told by its values.
         wanted = dynamic_type(expression.type)
         return Item(context.next_id(), name, cast_to(context, expression, wanted))
     try:
-        cast = cast_to(context, expression, kind)
+        cast = (
+            cast_to(context, expression, kind)
+            if column is None
+            else cast_declared(context, expression, column, kind, keys)
+        )
     except SQLParseError as error:
         if "too long" in error.message or "length" in error.message:
             raise

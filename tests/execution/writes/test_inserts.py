@@ -341,7 +341,7 @@ def test_new_keys_of_dynamic_objects_become_columns_first(tmp_path: Path) -> Non
                 ("f", "bigint_array"), ("g", "object"), ("n", "undefined"), ("em", "undefined_array"),
             ]  # fmt: skip
             assert grown.type.field("g") == object_of((Field("h", BIGINT),))
-            await insert(cluster, [(2, {"b": 5})], ["id", "d"])
+            await insert(cluster, [(2, {"b": "5"})], ["id", "d"])
             stored = [msgspec.json.decode(row[0]) for row in cluster.rows(("c3",))]
             assert value in stored
             assert {"b": "5"} in stored
@@ -376,14 +376,17 @@ def test_objects_refuse_in_cratedbs_words(
     trio.run(main)
 
 
-def test_a_nested_part_that_does_not_fit_is_told_by_its_outermost_name(tmp_path: Path) -> None:
+def test_a_nested_part_that_does_not_fit_its_guessed_type_is_named_with_its_path(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(OBJECTS)) as cluster:
             await insert(cluster, [(1, {"g": {"h": 1}})], ["id", "d"])
             error = await error_of(insert(cluster, [(2, {"g": {"h": "x"}})], ["id", "d"]))
-            assert error.message == "Cannot cast object element `g` with value `{h=x}` to type `object`"
+            assert error.message == (
+                "Cannot cast object element `h` with value `x` to type `bigint`: "
+                "the type of column d['g']['h'] was guessed, and the value is a string"
+            )
             error = await error_of(insert(cluster, [(2, {"g": 5})], ["id", "d"]))
-            assert error.message == "Cannot cast object element `g` with value `5` to type `object`"
+            assert error.message.startswith("Cannot cast object element `g` with value `5` to type `object`: the type")
 
     trio.run(main)
 

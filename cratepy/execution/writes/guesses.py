@@ -1,0 +1,218 @@
+"""Stores values under the guessed types of one column: keeps each value, widens its type, or refuses its row.
+
+:mod:`cratepy.functions.exact_values` says whether a type holds a value. This module adds what depends on the table.
+
+An integer beyond 2**53 and a fraction exclude each other in one column. Each of them is announced to the master before
+the row is written: the first as ``large_integers`` of the column, the second as a wider type. The master accepts
+whichever comes first, so no race between writers can round an integer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.errors import ConversionError, CrateError
+from cratepy.execution.writes.layout import TableLayout
+from cratepy.execution.writes.row_block import RowBlock, TargetValues
+from cratepy.execution.writes.values import ByRow, all_exact, by_row, column_of_values, values_of
+from cratepy.functions.exact_values import (
+    EXACT_INTEGER_MAX,
+    NeedsDouble,
+    ValueChanged,
+    has_large_integer,
+    keep_value,
+    raw_value,
+    read_text,
+    refusal,
+)
+from cratepy.model import compute as pc
+from cratepy.model.arrow import arrow_type, from_arrow, stored_type, to_arrow
+from cratepy.model.expressions import Expression, Parameter
+from cratepy.model.guesses import find_widening_obstacle, is_guessed_at, takes_raw_values, types_by_keys, widen
+from cratepy.model.plan import InsertPlan, StatementContext
+from cratepy.model.schema import ColumnDefinition, Keys
+from cratepy.model.types import DataType, innermost, is_open
+
+_ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
+#: Between these Arrow types a checked cast either keeps every value or fails.
+_CHECKED_NUMBERS: Final = frozenset({pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.float64()})
+
+
+class Guesses:
+    """The guessed types of one column while the rows of a block are fitted to it. The column may be new."""
+
+    def __init__(self, name: str, block: RowBlock | None = None) -> None:
+        self._name = name
+        self._block = block
+        self._column = None if block is None else block.layout.find(name)
+        self._guessed = frozenset(() if self._column is None else self._column.guessed_keys)
+        self._large = set(() if self._column is None else self._column.large_integers)
+
+    def is_guessed(self, keys: Keys) -> bool:
+        """Tell whether a key that the column has already was guessed."""
+        return self._column is None or keys in self._guessed
+
+    def may_be_large(self, keys: Keys) -> bool:
+        """Tell whether integers beyond 2**53 have been announced for the column or key."""
+        return keys in self._large
+
+    def keep(self, value: Any, data_type: DataType, keys: Keys = ()) -> tuple[Any, DataType]:
+        """Return a raw value as a SQL value, and the type that holds it: ``data_type`` itself or the widened one.
+
+        Raises ConversionError, which names the column and the value, if the row has to be refused.
+        """
+        try:
+            try:
+                kept = keep_value(value, data_type)
+            except NeedsDouble:
+                if (obstacle := self._find_obstacle(keys)) is not None:
+                    raise ValueChanged(f"it cannot become double precision because {obstacle}") from None
+                return keep_value(value, widen(data_type)), widen(data_type)
+        except ValueChanged as changed:
+            raise refusal(self._name, keys, value, data_type, changed.reason) from None
+        if keys not in self._large and innermost(data_type).is_integer and has_large_integer(kept):
+            self.note_large(keys)
+        return kept, data_type
+
+    def note_large(self, keys: Keys) -> None:
+        """Note that the master has to hear of a large integer before the block is written."""
+        self._large.add(keys)
+        # An older master would not record it. The stored rows are looked at before any widening for that reason.
+        if self._block is not None and not self._block.has_older_nodes:
+            self._block.large_integers.add((self._name, keys))
+
+    def _find_obstacle(self, keys: Keys) -> str | None:
+        if keys in self._large:
+            return "it has held an integer that is too large for double precision"
+        if self._block is None or self._column is None or not is_guessed_at(self._column, keys):
+            return None
+        if is_open(dict(types_by_keys(self._column.type))[keys]):
+            return None
+        if self._block.has_older_nodes:
+            return "the cluster still has nodes of an older version"
+        return find_widening_obstacle(self._block.layout.definition, self._column, keys)
+
+
+def raw_targets(plan: InsertPlan, layout: TableLayout) -> set[str]:
+    """Return the targets whose values the plan does not cast, because their types are guessed."""
+    return {name for name in plan.targets if takes_raw_values(layout.find(name))}
+
+
+def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], context: StatementContext) -> list[Any]:
+    """Return the values of constant expressions; raw values where ``are_raw`` says so, and SQL values elsewhere."""
+    if not any(are_raw):
+        return values_of(expressions, context)
+    # Parameters are taken as the client sent them. All other expressions are computed together.
+    given = [is_raw and type(one) is Parameter for one, is_raw in zip(expressions, are_raw, strict=True)]
+    others = iter(values_of([one for one, is_given in zip(expressions, given, strict=True) if not is_given], context))
+    values = []
+    for expression, is_raw, is_given in zip(expressions, are_raw, given, strict=True):
+        value = context.parameters[expression.index] if is_given and isinstance(expression, Parameter) else next(others)
+        values.append(raw_value(value, expression.type) if is_raw else value)
+    return values
+
+
+def keep_column(
+    block: RowBlock, column: ColumnDefinition, values: TargetValues, told: DataType | None
+) -> pa.Array | DataType:
+    """Return the values of a guessed column that holds no objects, or the wider type that it needs first.
+
+    A list holds raw values; an array is of type ``told``, if that is known. Refused rows go to ``block.errors``.
+    """
+    guesses, data_type = Guesses(column.name, block), column.type
+    array = _keep_whole_column(values, data_type, told)
+    if array is not None:
+        if innermost(data_type).is_integer and not guesses.may_be_large(()) and _has_large_integers(array):
+            guesses.note_large(())
+        return array
+    kept: list[Any] = []
+    for row, value in enumerate(raw_values(values, told, data_type)):
+        if value is None or row in block.errors:
+            kept.append(None)
+            continue
+        if type(value) is str and data_type.element is not None:
+            value = read_text(value, data_type)
+        try:
+            value, wider = guesses.keep(value, data_type)
+        except CrateError as error:
+            block.errors[row] = error
+            value, wider = None, data_type
+        if wider is not data_type:
+            return wider
+        kept.append(value)
+    return column_of_values(kept, data_type)
+
+
+def raw_values(values: TargetValues, told: DataType | None, column_type: DataType) -> list[Any]:
+    """Return the raw values of a list, or of an array whose type is ``told`` or else probably the column's."""
+    if isinstance(values, list):
+        return values
+    if told is None or told.kind == "undefined":
+        if values.type not in (stored_type(column_type), arrow_type(column_type)):
+            return list(values.to_pylist())
+        told = column_type
+    plain = from_arrow(values, told)
+    return [raw_value(value, told) for value in plain] if innermost(told).kind == "numeric" else plain
+
+
+def _keep_whole_column(values: TargetValues, data_type: DataType, told: DataType | None) -> pa.Array | None:
+    """Convert all values at once if that surely changes none of them; otherwise return None."""
+    wanted = stored_type(data_type)
+    try:
+        if isinstance(values, list):
+            is_exact = data_type.kind != "date" and all_exact(values, data_type.kind)
+            if data_type.element is not None and set(map(type, values)) <= {list, type(None)}:
+                elements = [element for value in values if value is not None for element in value]
+                is_exact = data_type.element.kind != "date" and all_exact(elements, data_type.element.kind)
+            # Arrow refuses an integer that is out of range, or that a double does not surely hold.
+            return to_arrow(values, data_type, at_rest=True) if is_exact else None
+        if values.type in (wanted, arrow_type(data_type)) and told in (None, data_type):
+            return values if values.type == wanted else values.cast(wanted)
+        if values.type in _CHECKED_NUMBERS and wanted in _CHECKED_NUMBERS:
+            array = values.cast(wanted)
+            return None if values.type == pa.float64() and _has_large_integers(array) else array
+    except (*_ARROW_ERRORS, ConversionError):
+        return None
+    return None
+
+
+def _has_large_integers(array: pa.Array) -> bool:
+    while pa.types.is_list(array.type):
+        array = array.flatten()
+    if array.type != pa.int64() or array.null_count == len(array):
+        return False
+    if array.null_count:
+        bounds = pc.min_max(array)
+        return has_large_integer([bounds["min"].as_py(), bounds["max"].as_py()])
+    numbers = array.to_numpy()
+    return bool(numbers.min() < -EXACT_INTEGER_MAX or numbers.max() > EXACT_INTEGER_MAX)
+
+
+def keep_by_row(column: ColumnDefinition) -> ByRow | None:
+    """Return what stores one value in the column, as :func:`~cratepy.execution.writes.values.by_row` does.
+
+    For a guessed column the function takes a raw value. It raises ValueError if the schema has to change first or the
+    row has to be refused, and the row then goes in columns.
+    """
+    fit, data_type = by_row(column.type), column.type
+    if fit is None or not column.is_guessed:
+        return fit
+    announces_large = innermost(data_type).is_integer and () not in column.large_integers
+    usual = {"bigint": int, "double precision": float, "text": str, "boolean": bool}.get(data_type.kind)
+
+    def keep(value: Any) -> Any:
+        kind = type(value)
+        if kind is usual and (kind is not int or -EXACT_INTEGER_MAX <= value <= EXACT_INTEGER_MAX):
+            return fit(value) if kind is str else value
+        try:
+            kept = keep_value(value, data_type)
+        except ValueChanged as changed:
+            raise ValueError(changed.reason) from None
+        if announces_large and has_large_integer(kept):
+            raise ValueError("a large integer has to be announced")
+        return fit(kept)
+
+    return keep

@@ -1,0 +1,206 @@
+"""Enforces the rule that a type which cratepy guessed never changes a value.
+
+Every way in asks :func:`keep_value` before it stores a value under a guessed type. Types that a user declared use the
+casts of :mod:`cratepy.functions.casts` instead. Decision 0039.
+
+A *raw value* is what JSON has (None, bool, int, float, str, list, dict) or a ``Decimal``. Its Python type says what it
+is: ``"5"`` is a string and no number. Formats in which everything is text go through :func:`read_text` first.
+"""
+
+from __future__ import annotations
+
+import decimal
+import math
+import re
+from decimal import Decimal
+from typing import Any, Final
+
+from cratepy.errors import ConversionError, CrateError
+from cratepy.functions import parsing
+from cratepy.functions.casts import convert, json_value_as, plain_text
+from cratepy.functions.texts_of_numbers import float_text
+from cratepy.functions.values import DAY_MS, INTEGER_RANGES, float32
+from cratepy.model.search import part_path
+from cratepy.model.types import BIGINT, NUMERIC, TEXT, DataType, innermost
+
+#: Double precision holds every integer up to this magnitude.
+EXACT_INTEGER_MAX: Final = 2**53
+#: So many significant digits identify any double. A longer number was not printed from one.
+_DOUBLE_DIGITS_MAX: Final = 17
+#: A number as programs write it. Leading zeros and a plus sign belong to codes and telephone numbers.
+_NUMBER: Final = re.compile(r"-?(?:(?:0|[1-9]\d{0,400})(\.\d*)?|(\.\d+))([eE][+-]?\d{1,3})?", re.ASCII)
+_NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+_BOOLEANS: Final = {"true": True, "t": True, "false": False, "f": False}
+_FINER_THAN_MS: Final = re.compile(r":\d\d\.\d{3}0*[1-9]")
+_NAMES: Final[dict[type, str]] = {
+    bool: "a boolean",
+    int: "a number",
+    float: "a number",
+    Decimal: "a number",
+    str: "a string",
+    list: "an array",
+    dict: "an object",
+}
+
+
+class ValueChanged(Exception):
+    """A type cannot hold a value as it is. ``reason`` says why, as a clause of a message."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason
+
+
+class NeedsDouble(ValueChanged):
+    """An integer type, or an array of one, got a number that only double precision holds."""
+
+
+def keep_value(value: Any, data_type: DataType) -> Any:
+    """Return a raw value as the equal SQL value of the type. Raise ValueChanged, or NeedsDouble, if there is none.
+
+    Objects are taken apart by the caller, which knows which of their keys are guessed.
+    """
+    if value is None:
+        return None
+    kind = data_type.kind
+    try:
+        if data_type.is_integer:
+            return _keep_integer(value, kind)
+        if kind in ("double precision", "real"):
+            return _keep_float(value, is_single=kind == "real")
+        if kind == "numeric":
+            return _keep_numeric(value, data_type)
+        if kind == "date" or data_type.is_timestamp:
+            return _keep_time(value, data_type)
+        if data_type.element is not None:
+            _require(value, list)
+            return [keep_value(item, data_type.element) for item in value]
+        if kind == "boolean":
+            _require(value, bool)
+            return value
+        if kind in ("text", "character"):
+            _require(value, str)
+            return value
+        if kind == "interval" and type(value) is list:
+            return value
+        _require(value, str, list, dict)
+        return json_value_as(value, data_type, is_implicit=True)
+    except (CrateError, ValueError, OverflowError, decimal.DecimalException) as error:
+        raise ValueChanged("the value is not of that type") from error
+
+
+def read_text(text: str, data_type: DataType) -> Any:
+    """Return the raw value that a cell of a text format stands for in a column of the type.
+
+    A text that is no plain number or boolean stays a string, which :func:`keep_value` refuses for such a column.
+    """
+    if data_type.is_numeric:
+        match = _NUMBER.fullmatch(text.strip())
+        if match is None:
+            return _NON_FINITE.get(text, text)
+        return int(text) if match.lastindex is None else Decimal(text)
+    if data_type.kind == "boolean":
+        return _BOOLEANS.get(text.strip().lower(), text)
+    if data_type.element is not None and text.startswith("{"):
+        try:
+            return _read_elements(parsing.parse_array(text), innermost(data_type))
+        except (ValueError, CrateError):
+            return text
+    return text
+
+
+def _read_elements(item: Any, element: DataType) -> Any:
+    if isinstance(item, list):
+        return [_read_elements(inner, element) for inner in item]
+    return None if item is None else read_text(item, element)
+
+
+def raw_value(value: Any, data_type: DataType) -> Any:
+    """Return a SQL value of the type as a raw value. They differ for numerics only, whose SQL values are strings."""
+    if data_type.element is not None and type(value) is list and innermost(data_type).kind == "numeric":
+        return [raw_value(item, data_type.element) for item in value]
+    return read_text(value, data_type) if data_type.kind == "numeric" and type(value) is str else value
+
+
+def has_large_integer(value: Any) -> bool:
+    """Tell whether a value is, or an array holds, an integer beyond the range in which doubles hold all integers."""
+    if type(value) is list:
+        return any(map(has_large_integer, value))
+    return type(value) is int and abs(value) > EXACT_INTEGER_MAX
+
+
+def refusal(column: str, keys: tuple[str, ...], value: Any, data_type: DataType, reason: str) -> ConversionError:
+    """Return the error of a row whose value a guessed type would change."""
+    what = f"object element `{keys[-1]}` with value" if keys else "value"
+    return ConversionError(
+        f"Cannot cast {what} `{plain_text(value)}` to type `{data_type.name}`: "
+        f"the type of column {part_path(column, *keys)} was guessed, and {reason}"
+    )
+
+
+def _require(value: Any, *types: type) -> None:
+    if type(value) not in types:
+        raise ValueChanged(f"the value is {_NAMES.get(type(value), 'of another type')}")
+
+
+def _keep_integer(value: Any, kind: str) -> int:
+    _require(value, int, float, Decimal)
+    if type(value) is float and not (value.is_integer() and abs(value) <= EXACT_INTEGER_MAX):
+        raise NeedsDouble("the value needs double precision")
+    if type(value) is Decimal and not (value.is_finite() and value == value.to_integral_value()):
+        _keep_float(value, is_single=False)
+        raise NeedsDouble("the value needs double precision")
+    low, high = INTEGER_RANGES[kind]
+    if not low <= value <= high:
+        raise ValueChanged("the value is out of its range")
+    return int(value)
+
+
+def _keep_float(value: Any, *, is_single: bool) -> float:
+    if type(value) is str and value in _NON_FINITE:
+        # Objects are stored as JSON, which has no such numbers.
+        return _NON_FINITE[value]
+    _require(value, int, float, Decimal)
+    number = float(value)
+    if type(value) is not float and number != value and not (type(value) is Decimal and _is_printed(value, number)):
+        raise ValueChanged("the value has more digits than that type holds")
+    if not is_single or not math.isfinite(number):
+        return number
+    single = float32(number)
+    if single != number and float(float_text(single, is_single=True)) != number:
+        raise ValueChanged("the value has more digits than that type holds")
+    return single
+
+
+def _is_printed(value: Decimal, number: float) -> bool:
+    """Tell whether the decimal is the double as a program prints it: in the shortest form, or with all 17 digits."""
+    if not value.is_finite():
+        return True
+    return value in (Decimal(repr(number)), Decimal(f"{number:.{_DOUBLE_DIGITS_MAX}g}"))
+
+
+def _keep_numeric(value: Any, data_type: DataType) -> str:
+    number = read_text(value, data_type) if type(value) is str else value
+    _require(number, int, float, Decimal)
+    exact = Decimal(repr(number)) if type(number) is float else Decimal(number)
+    kept: str = convert(format(exact, "f"), NUMERIC if data_type != NUMERIC else TEXT, data_type)
+    if Decimal(kept) != exact:
+        raise ValueChanged("the value has more digits than that type holds")
+    return kept
+
+
+def _keep_time(value: Any, data_type: DataType) -> int:
+    """An integer is a number of milliseconds, which is also how times are returned over HTTP."""
+    _require(value, int, str)
+    if type(value) is str:
+        if value.lstrip("+-").isdigit():
+            raise ValueChanged("the value is a string of digits")
+        if _FINER_THAN_MS.search(value):
+            raise ValueChanged("the value is more precise than milliseconds")
+        text, value = value, parsing.parse_timestamp(value, keeps_zone=True)
+        if data_type.kind != "timestamp with time zone" and value != parsing.parse_timestamp(text, keeps_zone=False):
+            raise ValueChanged("the value has an offset from UTC")
+    if data_type.kind == "date" and value % DAY_MS:
+        raise ValueChanged("the value has a time of day")
+    kept: int = convert(value, BIGINT, data_type)
+    return kept

@@ -1,0 +1,104 @@
+"""Tells which types of a table were guessed from values, and which of them may still be widened.
+
+A column, or a key of an object at any depth, is named by the column's definition and its ``Keys``. Arrays do not
+count in a path: the keys of an array of objects are those of its elements. Decision 0039.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import msgspec
+
+from cratepy.model.schema import ColumnDefinition, Keys, TableDefinition
+from cratepy.model.subcolumns import split_path
+from cratepy.model.types import DOUBLE, DataType, Field, array_of, innermost, is_open
+
+replace = msgspec.structs.replace
+
+
+def is_guessed_at(column: ColumnDefinition, keys: Keys) -> bool:
+    """Tell whether the type of the column (no keys), or of the key at this path, was guessed."""
+    return keys in column.guessed_keys if keys else column.is_guessed
+
+
+def takes_raw_values(column: ColumnDefinition | None) -> bool:
+    """Tell whether values must reach the column without a cast: it is new, has no type yet, or has a guessed one.
+
+    An object column is cast to its :func:`declared_type` instead.
+    """
+    return column is None or is_open(column.type) or (column.is_guessed and innermost(column.type).kind != "object")
+
+
+def declared_type(column: ColumnDefinition, data_type: DataType, keys: Keys = ()) -> DataType:
+    """Return ``data_type``, the type at ``keys``, without its guessed keys. A cast to it leaves their values alone."""
+    if not column.guessed_keys:
+        return data_type
+    if data_type.element is not None:
+        return array_of(declared_type(column, data_type.element, keys))
+    guessed = set(column.guessed_keys)
+    return _without_keys(data_type, keys, guessed)
+
+
+def _without_keys(data_type: DataType, keys: Keys, guessed: set[Keys]) -> DataType:
+    if data_type.element is not None:
+        return array_of(_without_keys(data_type.element, keys, guessed))
+    fields = (
+        Field(field.name, _without_keys(field.type, (*keys, field.name), guessed))
+        for field in data_type.fields
+        if (*keys, field.name) not in guessed
+    )
+    return replace(data_type, fields=tuple(fields)) if data_type.fields else data_type
+
+
+def types_by_keys(data_type: DataType, keys: Keys = ()) -> Iterator[tuple[Keys, DataType]]:
+    """Yield the type itself, and then the type of each of its keys at any depth."""
+    yield keys, data_type
+    for field in innermost(data_type).fields:
+        yield from types_by_keys(field.type, (*keys, field.name))
+
+
+def as_guessed(column: ColumnDefinition) -> ColumnDefinition:
+    """Return the column with its type and the types of all its keys marked as guessed."""
+    return replace(column, is_guessed=True, guessed_keys=tuple(keys for keys, _ in types_by_keys(column.type) if keys))
+
+
+def widen(data_type: DataType) -> DataType:
+    """Return double precision for an integer type, and the array of it for an array of any depth."""
+    return DOUBLE if data_type.element is None else array_of(widen(data_type.element))
+
+
+def is_widening(before: DataType, after: DataType) -> bool:
+    """Tell whether ``after`` is what the integer type, or array of integers, ``before`` is widened to."""
+    return innermost(before).is_integer and after == widen(before)
+
+
+def find_widened(before: DataType, after: DataType) -> list[Keys]:
+    """Return the paths at which an integer type of ``before`` is double precision in ``after``."""
+    if before is after:
+        return []
+    now = dict(types_by_keys(after))
+    return [keys for keys, old in types_by_keys(before) if keys in now and is_widening(old, now[keys])]
+
+
+def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition, keys: Keys) -> str | None:
+    """Return why a guessed integer cannot become double precision, as a clause of a message; None if it can."""
+    if keys in column.large_integers:
+        return "it has held an integer that is too large for double precision"
+    placing = (*definition.primary_key, *definition.partitioned_by, definition.clustered_by or "")
+    if any((column.name, keys) in (split_path(name), (name, ())) for name in placing):
+        return "it decides in which shard a row is stored"
+    # The same text would compute something else with a double: 7 / 2 is 3, and a time is read as seconds.
+    expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
+    expressions += [(f"generated column {other.name}", other.generated_sql or "") for other in definition.columns]
+    for owner, sql in expressions:
+        if may_name(sql, column.name) and all(key.replace("'", "''") in sql for key in keys):
+            return f"{owner} computes with it"
+    return None
+
+
+def may_name(sql: str, name: str) -> bool:
+    """Tell whether a column's name occurs as a word in a stored expression. The answer errs towards True."""
+    quoted = re.escape(name.replace('"', '""'))
+    return re.search(rf"(?<!\w){quoted}(?!\w)", sql, re.IGNORECASE) is not None
