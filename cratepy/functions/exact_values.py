@@ -27,6 +27,8 @@ from cratepy.model.types import BIGINT, NUMERIC, TEXT, DataType, innermost
 EXACT_INTEGER_MAX: Final = 2**53
 #: So many significant digits identify any double. A longer number was not printed from one.
 _DOUBLE_DIGITS_MAX: Final = 17
+#: NumPy's ``savetxt`` prints doubles with more digits than they have.
+_NUMPY_FORMAT: Final = ".18e"
 #: A number as programs write it. Leading zeros and a plus sign belong to codes and telephone numbers.
 _NUMBER: Final = re.compile(r"-?(?:(?:0|[1-9]\d{0,400})(\.\d*)?|(\.\d+))([eE][+-]?\d{1,3})?", re.ASCII)
 _NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
@@ -98,6 +100,8 @@ def read_text(text: str, data_type: DataType) -> Any:
         match = _NUMBER.fullmatch(text.strip())
         if match is None:
             return _NON_FINITE.get(text, text)
+        if match[3] is not None and format(number := float(text), _NUMPY_FORMAT) == text:
+            return number
         return int(text) if match.lastindex is None else Decimal(text)
     if data_type.kind == "boolean":
         return _BOOLEANS.get(text.strip().lower(), text)

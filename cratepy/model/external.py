@@ -25,6 +25,8 @@ class FileCall(msgspec.Struct, frozen=True, kw_only=True):
     options: tuple[tuple[str, SettingValue], ...]
     #: Types that are given, by the names that the columns have in SQL.
     types: tuple[Field, ...] = ()
+    #: Types that an earlier file has shown, as those of a table that an upload made. They never change a value.
+    guessed_types: tuple[Field, ...] = ()
     #: Rows by which the other types are inferred; None is all.
     sample_rows: int | None = None
     normalizes_names: bool = False
@@ -35,6 +37,13 @@ class FileColumn(msgspec.Struct, frozen=True):
     #: Its name in the file.
     source: str
     type: DataType
+    #: Whether its type was inferred, so that a value which the type would change is refused.
+    is_guessed: bool = False
+    #: Whether inference has seen every value fit the type, so that the values need no second check.
+    is_verified: bool = False
+    #: These options of its own, if its values have shown them and the statement has not named them.
+    decimal_separator: str | None = None
+    date_order: str | None = None
 
 
 class FileTable(msgspec.Struct, frozen=True, kw_only=True, tag_field="$", tag="files"):

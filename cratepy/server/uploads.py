@@ -8,9 +8,11 @@ from urllib.parse import parse_qsl, unquote
 from cratepy.errors import BadRequest
 from cratepy.execution.results import Result
 from cratepy.functions.catalog import name_parts
+from cratepy.model.guesses import declared_type
 from cratepy.model.names import quoted_name
 from cratepy.model.schema import TableDefinition
 from cratepy.model.sql_text import quote_literal
+from cratepy.model.types import is_open
 from cratepy.protocols.http.requests import Request
 from cratepy.server.nested_statements import run_text
 from cratepy.server.session import Session
@@ -42,27 +44,34 @@ async def upload(session: Session, request: Request) -> Result:
 async def _insert(
     session: Session, table: TableDefinition, uri: str, options: dict[str, str], types: dict[str, str]
 ) -> Result:
-    """Columns are found by name, and read as the types that they have in the table."""
+    """Columns are found by name, and read as the types that they have in the table. Guessed types change no value."""
     from cratepy.execution.files.header import table_names
 
     described = await session.compile(_query(uri, {"sample_size": "-1", **options}, {}))
     names = [column.name for column in described.columns or ()]
     targets = table_names(names, [column.name for column in table.columns])
+    guessed: dict[str, str] = {}
     for name, column in zip(names, map(table.column, targets), strict=True):
-        if column is not None:
-            types.setdefault(
-                name, "text" if column.type.kind in ("text", "character") else type_text(column.type, 0, "", {}, {})
-            )
+        if column is None or name in types or is_open(column.type):
+            continue
+        if column.is_guessed:
+            guessed[name] = type_text(column.type, 0, "", {}, {})
+        elif column.type.kind in ("text", "character"):
+            types[name] = "text"
+        else:
+            types[name] = type_text(declared_type(column, column.type), 0, "", {}, {})
     into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
-    result = await run_text(session, f"INSERT INTO {into} {_query(uri, options, types)}")
+    result = await run_text(session, f"INSERT INTO {into} {_query(uri, options, types, guessed)}")
     await session.services.execution.show_writes([table.uuid])
     return result
 
 
-def _query(uri: str, options: dict[str, str], types: dict[str, str]) -> str:
+def _query(uri: str, options: dict[str, str], types: dict[str, str], guessed: dict[str, str] | None = None) -> str:
     given = "".join(
         f", {quoted_name(name)} => {quote_literal(value)}{'::bigint' * (name == 'sample_size')}"
         for name, value in options.items()
     )
-    typed = ", ".join(f"{quoted_name(name)} = {quote_literal(kind)}" for name, kind in types.items())
-    return f"SELECT * FROM read_file('{uri}'{given}, types => {{{typed}}})"
+    for option, kinds in (("types", types), ("guessed_types", guessed or {})):
+        pairs = ", ".join(f"{quoted_name(name)} = {quote_literal(kind)}" for name, kind in kinds.items())
+        given += f", {option} => {{{pairs}}}"
+    return f"SELECT * FROM read_file('{uri}'{given})"

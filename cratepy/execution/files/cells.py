@@ -16,12 +16,15 @@ import pyarrow as pa
 from cratepy.errors import ConversionError, CrateError
 from cratepy.execution.files.blocks import ParsedBlock
 from cratepy.execution.files.days import day_hint, day_speller, is_number, may_be_days, of_january_1970
+from cratepy.execution.files.guessed_columns import cast_unchanged, keep_text
 from cratepy.execution.files.numbers import number_hint, number_speller
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.values import convert_raw, text_column
+from cratepy.functions.exact_values import ValueChanged, refusal
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow, stored_type
+from cratepy.model.schema import ColumnDefinition
 from cratepy.model.types import CONSTRUCTED_KINDS, NUMERIC_KINDS, TIMESTAMP_KINDS, DataType
 
 _TIMES: Final = TIMESTAMP_KINDS | {"date"}
@@ -35,11 +38,21 @@ _NARROW: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xFF5F)} | {0x30
 _BOOLEANS: Final = dict.fromkeys(("yes", "y", "on", "1"), "true") | dict.fromkeys(("no", "n", "off", "0"), "false")
 
 
-def read_texts(parsed: ParsedBlock, layout: TableLayout, options: CopyOptions) -> None:
-    """Read all texts that stand in columns of other types; rows with one that cannot be read fail."""
+def read_texts(
+    parsed: ParsedBlock, layout: TableLayout, options: CopyOptions, *, is_csv: bool = True, may_widen: bool = False
+) -> None:
+    """Read all texts that stand in columns of other types; rows with one that cannot be read fail.
+
+    A guessed type reads only texts whose value it keeps, and outside CSV only times: ``"5"`` in JSON is no number.
+    With ``may_widen`` the fractions of a guessed integer column are left for a writer, which widens the column.
+    """
     for place, name in enumerate(parsed.targets):
         column, values = layout.find(name), parsed.columns[place]
         if column is None or column.type.kind == "text":
+            continue
+        if column.is_guessed and not is_csv and column.type.kind not in _TIMES:
+            if isinstance(values, pa.Array) and pa.types.is_string(values.type):
+                parsed.columns[place] = values.to_pylist()
             continue
         if column.type.is_timestamp and (numbers := _all_numbers(values)) is not None:
             _note_doubt(parsed, name, numbers)
@@ -47,8 +60,8 @@ def read_texts(parsed: ParsedBlock, layout: TableLayout, options: CopyOptions) -
                 parsed.columns[place] = numbers.cast(stored_type(column.type))
             continue
         array = _all_texts(values)
-        if array is not None and _is_plain(array, column.type, options):
-            stored = text_column(array, column.type)
+        if array is not None and _is_plain(array, column, options):
+            stored = _cast_all(array, column)
             if stored is not None:
                 if column.type.is_timestamp and is_number(array):
                     _note_doubt(parsed, name, stored.cast(pa.int64()))
@@ -60,16 +73,27 @@ def read_texts(parsed: ParsedBlock, layout: TableLayout, options: CopyOptions) -
                 continue
             parsed.columns[place] = values = values.to_pylist()
         if column.type.kind in _SPELLED:
-            _read_cells(parsed, place, column.type, options)
+            _read_cells(parsed, place, column, options, may_widen=may_widen)
         elif column.type.kind == "float_vector":
             parsed.columns[place] = [_vector(value) for value in values]
 
 
-def _is_plain(texts: pa.Array, data_type: DataType, options: CopyOptions) -> bool:
+def _cast_all(texts: pa.Array, column: ColumnDefinition) -> pa.Array | None:
+    """Cast all texts at once, or return None if each has to be looked at."""
+    if not column.is_guessed:
+        return text_column(texts, column.type)
+    stored = cast_unchanged(texts, column.type)
+    if stored is None and column.type.is_numeric:
+        # Arrow's CSV reader allows blanks around numbers, and its cast does not.
+        return cast_unchanged(pc.ascii_trim_whitespace(texts), column.type)
+    return stored
+
+
+def _is_plain(texts: pa.Array, column: ColumnDefinition, options: CopyOptions) -> bool:
     """Whether a cast of the texts, if there is one, means what the file does."""
-    if data_type.kind in _TIMES:
+    if column.type.kind in _TIMES:
         return not may_be_days(texts)
-    if data_type.is_numeric and options.decimal_separator == ",":
+    if column.type.is_numeric and options.separator_of(column.name) == ",":
         return pc.any(pc.match_substring(texts, ".")).as_py() is not True
     return True
 
@@ -104,14 +128,16 @@ def _all_texts(values: list[Any] | pa.Array) -> pa.Array | None:
     return pa.array(values, type=pa.string()) if str in types and types <= {str, type(None)} else None
 
 
-def _read_cells(parsed: ParsedBlock, place: int, data_type: DataType, options: CopyOptions) -> None:
+def _read_cells(
+    parsed: ParsedBlock, place: int, column: ColumnDefinition, options: CopyOptions, *, may_widen: bool
+) -> None:
     """Read the texts among the raw values of a column."""
     values = parsed.columns[place]
     assert isinstance(values, list)
     texts = {value for value in values if type(value) is str}
     if not texts:
         return
-    read, errors = _read(texts, data_type, options)
+    read, errors = _read(texts, column, options, may_widen=may_widen)
     parsed.columns[place] = [read.get(value) if type(value) is str else value for value in values]
     if errors:
         _add_errors(parsed, values, errors)
@@ -128,19 +154,27 @@ def _add_errors(parsed: ParsedBlock, values: list[Any], errors: dict[str, str]) 
             parsed.errors[row] = ConversionError(message if before is None else f"{before.message}; {message}")
 
 
-def _read(texts: Collection[str], data_type: DataType, options: CopyOptions) -> tuple[dict[str, Any], dict[str, str]]:
+def _read(
+    texts: Collection[str], column: ColumnDefinition, options: CopyOptions, *, may_widen: bool
+) -> tuple[dict[str, Any], dict[str, str]]:
     """The values by their texts, and messages for the texts that have none."""
+    data_type = column.type
     narrow = {text: narrowed(text) for text in texts}
-    spell = _speller(narrow.values(), data_type, options)
+    spell = _speller(narrow.values(), column, options)
     spelled = {text: spell(narrow[text]) for text in texts}
-    array = text_column(pa.array(spelled.values(), type=pa.string()), data_type)
+    array = _cast_all(pa.array(spelled.values(), type=pa.string()), column)
     if array is not None:
         return dict(zip(spelled, from_arrow(array, data_type), strict=True)), {}
     read: dict[str, Any] = {}
     errors: dict[str, str] = {}
     for text, plain in spelled.items():
         try:
-            read[text] = convert_raw(plain, data_type)
+            if column.is_guessed:
+                read[text] = keep_text(plain, data_type, may_widen=may_widen)
+            else:
+                read[text] = convert_raw(plain, data_type)
+        except ValueChanged as changed:
+            errors[text] = refusal(column.name, (), text, data_type, changed.reason).message + _hint(text, data_type)
         except CrateError:
             errors[text] = f"Cannot cast value `{text}` to type `{data_type.name}`{_hint(text, data_type)}"
     return read, errors
@@ -160,12 +194,15 @@ def _vector(value: Any) -> Any:
         return value
 
 
-def _speller(texts: Collection[str], data_type: DataType, options: CopyOptions) -> Callable[[str], str]:
+def _speller(texts: Collection[str], column: ColumnDefinition, options: CopyOptions) -> Callable[[str], str]:
+    data_type, name = column.type, column.name
     if data_type.is_numeric:
-        return number_speller(texts, options.decimal_separator, is_whole=data_type.is_integer)
+        return number_speller(texts, options.separator_of(name), is_whole=data_type.is_integer)
     if data_type.kind in _TIMES:
-        return day_speller(texts, options.date_order)
-    if data_type.kind == "boolean":
+        order = options.inferred_orders.get(name, options.date_order)
+        # Digits alone, such as 20240131, are a day only for a column that was declared as one of times.
+        return day_speller(() if column.is_guessed else texts, order, is_inferred=name in options.inferred_orders)
+    if data_type.kind == "boolean" and not column.is_guessed:
         return lambda text: _BOOLEANS.get(text.strip().lower(), text.strip().lower())
     return str.strip
 

@@ -25,6 +25,7 @@ from cratepy.execution.files.blocks import ParsedBlock, UnknownNames, check_new_
 from cratepy.execution.files.cells import read_texts
 from cratepy.execution.files.chunks import Chunk, read_chunks
 from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
+from cratepy.execution.files.guessed_columns import undo_parquet_casts
 from cratepy.execution.files.header import table_names
 from cratepy.execution.files.json_rows import JsonMemory, json_memory, parse_json
 from cratepy.execution.files.options import CopyOptions, copy_options
@@ -210,6 +211,7 @@ class _CopyRun:
         """On a worker thread."""
         if not isinstance(chunk.data, bytes):
             parsed = parse_parquet(chunk.data, wanted, layout, chunk.first_line, unknown=self._unknown)
+            undo_parquet_casts(parsed, chunk.data, layout)
         elif chunk.header is not None:
             names = table_names(chunk.header.names, layout.position_by_name) or self._positional
             if self._unknown == "added":
@@ -217,7 +219,7 @@ class _CopyRun:
             parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
         else:
             parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
-        read_texts(parsed, layout, self._options)
+        read_texts(parsed, layout, self._options, is_csv=chunk.header is not None, may_widen=True)
         return parsed
 
     async def _write(self, parsed: ParsedBlock) -> BlockOutcome:

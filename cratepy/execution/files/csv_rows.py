@@ -94,13 +94,16 @@ def _by_arrow(
     """The targets and the columns without a name by Arrow's reader, called by their places; None if a record does not fit."""
     types = {str(place): pa.string() for place in columns.unnamed}
     for place in columns.targets:
-        data_type = _type_of(columns.names[place], layout)
+        name = columns.names[place]
+        data_type = _type_of(name, layout)
         if (
             data_type.kind not in PARSED_KINDS
             or mode == "texts"
             or (mode == "stamps" and data_type.is_timestamp)
             # To Arrow 1.200 is a fraction.
-            or (options.decimal_separator == "," and data_type.kind == "double precision")
+            or (options.separator_of(name) == "," and data_type.is_numeric)
+            # Arrow takes 01067 for 1067, and rounds long numbers.
+            or (data_type.is_numeric and layout.column(name).is_guessed)
         ):
             types[str(place)] = pa.string()
         elif data_type.kind == "timestamp with time zone" and mode == "zoned":

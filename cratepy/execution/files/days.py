@@ -17,7 +17,12 @@ import pyarrow as pa
 from cratepy.model import compute as pc
 
 _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
-_MONTH: Final = r"(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]{0,6}\.?"
+_MONTH: Final = (
+    r"(?:jan(?:uary?)?|feb(?:ruary?)?|mar(?:ch)?|apr(?:il)?|may|jun[ei]?|jul[yi]?|aug(?:ust)?|sep(?:t|tember)?"
+    r"|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)\.?"
+)
+#: Three short numbers, of which the first or the last may be the year. Version numbers look the same.
+SHORT_YEAR: Final = r"^\D*\d{1,2}[-/.]\d{1,2}[-/.]\d{1,2}(\D|$)"
 _TEXT: Final = re.compile(
     r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]{0,6},? )?"
     r"(?:(?P<a>\d{1,4})(?P<sign>[-/.])(?P<b>\d{1,2})(?P=sign)(?P<c>\d{1,4})"
@@ -43,9 +48,14 @@ _JANUARY_MS: Final = 31 * 86_400_000
 _NO_DAYS: Final = frozenset({"00000000", "99999999", "99991231"})
 
 
-def day_speller(texts: Collection[str], date_order: str | None) -> Callable[[str], str]:
-    """What makes ISO's usual texts of those of a column; what it does not know stays as it is."""
+def day_speller(texts: Collection[str], date_order: str | None, *, is_inferred: bool = False) -> Callable[[str], str]:
+    """Return what spells the texts of a column as ISO 8601 usually does; a text that it does not know stays as it is.
+
+    An order that ``is_inferred`` from other values, and not stated, does not hold for years of two digits.
+    """
     expand = _expander(texts)
+    if is_inferred:
+        return lambda text: _spelled(expand(text.strip()), None if re.match(SHORT_YEAR, text) else date_order)
     return lambda text: _spelled(expand(text.strip()), date_order)
 
 
@@ -76,6 +86,8 @@ def day_hint(text: str) -> str:
     match = _TEXT.fullmatch(_year_last(text))
     if match is None or match["a"] is None or len(match["a"]) > 2:
         return ""
+    if len(match["c"]) <= 2:
+        return ": its year has two digits; say date_order = 'dmy', 'mdy' or 'ymd'"
     first, second = int(match["a"]), int(match["b"])
     if 12 < first <= 31 and second <= 12:
         return ": it has the day first; say date_order = 'dmy'"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Sequence
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 import pyarrow as pa
 import trio
@@ -18,32 +18,33 @@ from cratepy.execution.files.chunks import Chunk, beginning, opened, parquet_fil
 from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
 from cratepy.execution.files.encodings import as_text
 from cratepy.execution.files.json_rows import json_by_line, json_lines
+from cratepy.execution.files.json_types import (
+    close_type,
+    group_by_key,
+    infer_type,
+    merge_types,
+    needs_digits,
+    widen_for,
+)
+from cratepy.execution.files.long_numbers import Digits, has_long_fractions
 from cratepy.execution.files.options import copy_options
-from cratepy.execution.files.parquet_rows import column_type, is_key
+from cratepy.execution.files.parquet_rows import column_type
 from cratepy.execution.files.records import Record, records
 from cratepy.execution.files.scans import csv_names, existing_files, in_file, layout_of, raise_first_error
 from cratepy.execution.files.sources import SourceFile
-from cratepy.execution.files.text_types import TextColumn, readings, settle
+from cratepy.execution.files.text_types import Decision, TextColumn
 from cratepy.execution.outside import Outside
-from cratepy.execution.writes.values import raw_type
 from cratepy.model.external import FileCall, FileColumn, FileTable
-from cratepy.model.schema import SYSTEM_COLUMNS, SettingValue
+from cratepy.model.schema import SYSTEM_COLUMNS, Keys, SettingValue
 from cratepy.model.types import (
-    BOOLEAN,
     DOUBLE,
     TEXT,
-    TIMESTAMPTZ,
     UNDEFINED,
     DataType,
-    Field,
-    array_of,
-    object_of,
-    stored_common_type,
 )
 
 #: Records by which the delimiter and the header are found.
 _FIRST_RECORDS: Final = 50
-_ANY_OBJECT: Final = object_of((), "ignored")
 
 
 def describe(call: FileCall, outside: Outside) -> FileTable:
@@ -61,14 +62,29 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
     for file in existing_files(call.uris, copy_options(options, None), outside):
         with in_file(file):
             survey.look_at(file)
-    types = survey.types()
-    if not types:
+    if survey.needs_digits():
+        # Counting the digits of every number in JSON is slow, and few files have a number that needs it.
+        survey = _Survey(options, call.sample_rows, notices=survey.notices, counts_digits=True)
+        for file in existing_files(call.uris, copy_options(options, None), outside):
+            with in_file(file):
+                survey.look_at(file)
+    decisions = survey.decide()
+    if not decisions:
         raise BadCopyFileFormat(f"{file.uri} is empty: it has no columns")
-    names, given = _sql_names(list(types), normalizes=call.normalizes_names), {one.name: one.type for one in call.types}
-    if unknown := given.keys() - set(names):
+    names = _sql_names(list(decisions), normalizes=call.normalizes_names)
+    if unknown := {one.name for one in call.types + call.guessed_types} - set(names):
         raise ColumnUnknown(f"Column {min(unknown)} of types is unknown; {file.uri} has {', '.join(names)}")
+    given, earlier = ({one.name: one.type for one in types} for types in (call.types, call.guessed_types))
     columns = tuple(
-        FileColumn(name, source, given.get(name, types[source])) for name, source in zip(names, types, strict=True)
+        survey.make_column(name, source, decision, given=given.get(name), earlier=earlier.get(name))
+        for name, (source, decision) in zip(names, decisions.items(), strict=True)
+    )
+    # A doubt does not matter if the statement has chosen between text and another type.
+    doubts = (
+        f"column {column.name} {decision.doubt}"
+        for column, decision in zip(columns, decisions.values(), strict=True)
+        if decision.doubt and (column.type != TEXT if decision.type != TEXT else column.type == TEXT)
+        if column.name not in given or decision.type != TEXT
     )
     typed = (survey.texts[c.source] for c in columns if c.type.kind != "text" and c.source in survey.texts)
     return FileTable(
@@ -76,7 +92,7 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
         options=options,
         columns=columns,
         missing_words=tuple(sorted({word for column in typed for word in column.missing_words})),
-        notices=tuple(survey.notices),
+        notices=(*survey.notices, *doubts),
         rows=None if survey.is_partial else survey.rows,
         converted=tuple(c.source for c in columns if survey.stored_types.get(c.source) != {c.type}),
     )
@@ -85,14 +101,23 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
 class _Survey:
     """What was seen of the files so far. It adds to ``options`` what they show."""
 
-    def __init__(self, options: dict[str, SettingValue], rows_max: int | None) -> None:
+    def __init__(
+        self,
+        options: dict[str, SettingValue],
+        rows_max: int | None,
+        *,
+        notices: Sequence[str] = (),
+        counts_digits: bool = False,
+    ) -> None:
+        self._digits: dict[Keys, Digits] | None = {} if counts_digits else None
+        self._has_long_fractions = False
         self._options = options
         self._rows_max = rows_max
         self._types: dict[str, DataType] = {}
         self._unnamed: set[str] = set()
         self.texts: dict[str, TextColumn] = {}
         self.stored_types: dict[str, set[DataType]] = {}
-        self.notices: list[str] = []
+        self.notices = list(notices)
         self.rows = 0
         self.is_partial = False
 
@@ -154,36 +179,61 @@ class _Survey:
         parsed = parse_csv(chunk, names, names, layout_of(()), options, CsvMemory("texts"), unknown="ignored")
         raise_first_error(parsed)
         for name, values in zip(names, parsed.columns, strict=True):
-            self.texts.setdefault(name, TextColumn(readings(self._options))).look_at(
-                pa.array(values[:wanted], pa.string())
-            )
+            self.texts.setdefault(name, TextColumn(self._options)).look_at(pa.array(values[:wanted], pa.string()))
         return parsed.count
 
     def _json(self, chunk: Chunk, wanted: int | None) -> int:
         rows = []
-        for line, row in islice(json_by_line(json_lines(chunk.data), chunk), wanted):
+        data = json_lines(chunk.data)
+        keeps_digits = has_long_fractions(data)
+        self._has_long_fractions |= keeps_digits
+        for line, row in islice(json_by_line(data, chunk, keeps_digits=keeps_digits), wanted):
             if isinstance(row, CrateError):
                 raise type(row)(f"line {line}: {row.message}")
             rows.append(row)
-        for name, values in _by_key(rows).items():
-            self._note(name, _type_of(values, 0))
+        for name, values in group_by_key(rows).items():
+            self._note(name, infer_type(values, (name,), self._digits))
             texts = pa.array(map(str, values if self._types[name] == TEXT else values[:1]), pa.string())
-            self.texts.setdefault(name, TextColumn(readings(self._options, only_times=True))).look_at(texts)
+            self.texts.setdefault(name, TextColumn(self._options, is_json=True)).look_at(texts)
         return len(rows)
 
     def _note(self, name: str, kind: DataType) -> None:
-        self._types[name] = _merged(self._types.get(name, UNDEFINED), kind)
+        self._types[name] = merge_types(self._types.get(name, UNDEFINED), kind)
         if len(self._types) > limits.FILE_COLUMNS_MAX:
             raise BadCopyFileFormat(f"it has more than {limits.FILE_COLUMNS_MAX} columns")
 
-    def types(self) -> dict[str, DataType]:
-        """By the names in the files. Cells without a name and without a value are no column."""
-        self.notices += settle(self.texts, self._options)
+    def needs_digits(self) -> bool:
+        """Tell whether a column of JSON has numbers that only a NUMERIC holds."""
+        return not self.stored_types and any(map(needs_digits, self._types.values()))
+
+    def decide(self) -> dict[str, Decision]:
+        """Decide each column, by its name in the files. Cells without a name and without a value are no column."""
         return {
-            name: self.texts[name].type(self._options) if kind == TEXT and name in self.texts else _closed(kind)
+            name: self.texts[name].decide()
+            if kind == TEXT and name in self.texts
+            else Decision(close_type(kind, (name,), self._digits or {}))
             for name, kind in self._types.items()
             if name not in self._unnamed or self.texts[name].example is not None
         }
+
+    def make_column(
+        self, name: str, source: str, decision: Decision, *, given: DataType | None, earlier: DataType | None
+    ) -> FileColumn:
+        """Return a column of the type that was ``given``, or guessed from an ``earlier`` file, or else inferred."""
+        kind = given or decision.type
+        if given is None and earlier is not None:
+            # One odd value makes the file's column text. The fractions beside it are not the values to complain of.
+            has_fractions = kind == TEXT and source in self.texts and self.texts[source].has_fractions
+            kind = widen_for(earlier, DOUBLE if has_fractions else kind)
+        return FileColumn(
+            name,
+            source,
+            kind,
+            is_guessed=given is None,
+            is_verified=not (self.is_partial or self._has_long_fractions) and kind in (decision.type, given, TEXT),
+            decimal_separator=decision.decimal_separator,
+            date_order=decision.date_order,
+        )
 
 
 def _has_numbers(row: Record) -> bool:
@@ -206,57 +256,6 @@ def _header(rows: Sequence[Record]) -> Record | None:
     return next(
         (row for row, count in pairs if 2 * count > most or (len(row.cells) >= most and row.cells[-1:] != [""])), None
     )
-
-
-def _by_key(objects: Sequence[dict[str, Any]]) -> dict[str, list[Any]]:
-    """The values of each key, without NULLs."""
-    found: dict[str, list[Any]] = defaultdict(list)
-    for one in objects:
-        for key, value in one.items():
-            values = found[key]
-            if value is not None:
-                values.append(value)
-    return found
-
-
-def _type_of(values: Sequence[Any], depth: int) -> DataType:
-    """The type that holds all of these JSON values."""
-    kinds = set(map(type, values))
-    if kinds == {dict}:
-        parts = _by_key(values)
-        if depth >= limits.FILE_DEPTH_MAX or len(parts) > limits.FILE_OBJECT_KEYS_MAX or not all(map(is_key, parts)):
-            return _ANY_OBJECT
-        return object_of(tuple(Field(key, _type_of(part, depth + 1)) for key, part in parts.items()))
-    if kinds == {list} and depth < limits.FILE_DEPTH_MAX:
-        return array_of(_type_of([item for value in values for item in value if item is not None], depth + 1))
-    if kinds == {int}:
-        return _merged(raw_type(min(values)), raw_type(max(values)))
-    return UNDEFINED if not kinds else DOUBLE if kinds <= {int, float} else BOOLEAN if kinds == {bool} else TEXT
-
-
-def _merged(left: DataType, right: DataType) -> DataType:
-    """The type for the values of both; text holds anything."""
-    if UNDEFINED in (left, right) or left == right or (left.is_numeric and right.is_numeric):
-        return stored_common_type(left, right)
-    if left.element is not None and right.element is not None:
-        return array_of(_merged(left.element, right.element))
-    if left.kind == right.kind == "object":
-        keys = dict.fromkeys(field.name for field in left.fields + right.fields)
-        if _ANY_OBJECT in (left, right) or len(keys) > limits.FILE_OBJECT_KEYS_MAX:
-            return _ANY_OBJECT
-        return object_of(
-            tuple(Field(key, _merged(left.field(key) or UNDEFINED, right.field(key) or UNDEFINED)) for key in keys)
-        )
-    return TIMESTAMPTZ if left.is_timestamp and right.is_timestamp else TEXT
-
-
-def _closed(kind: DataType) -> DataType:
-    """What only ever was NULL is text."""
-    if kind.element is not None:
-        return array_of(_closed(kind.element))
-    if kind.fields:
-        return object_of(tuple(Field(field.name, _closed(field.type)) for field in kind.fields))
-    return TEXT if kind == UNDEFINED else kind
 
 
 def _sql_names(sources: list[str], *, normalizes: bool) -> list[str]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
+from decimal import Decimal
 from operator import attrgetter
 from typing import Any, Final
 
@@ -21,8 +22,14 @@ from cratepy.errors import BadCopyFileFormat, CrateError
 from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, check_new_columns, of_type
 from cratepy.execution.files.chunks import Chunk
 from cratepy.execution.files.encodings import as_text, count_pairs, is_utf8, line_ends, unreadable
+from cratepy.execution.files.long_numbers import EXACT_JSON, has_long_fractions
 from cratepy.execution.writes.layout import TableLayout
+from cratepy.functions.exact_values import EXACT_INTEGER_MAX
+from cratepy.model import compute as pc
 from cratepy.model.arrow import stored_type
+from cratepy.model.guesses import is_guessed_at, types_by_keys
+from cratepy.model.schema import ColumnDefinition, Keys
+from cratepy.model.types import DOUBLE, UNDEFINED, DataType, innermost
 from cratepy.records import dataclass
 
 _DECODER: Final = msgspec.json.Decoder()
@@ -45,6 +52,8 @@ class JsonMemory:
 
     decoder: msgspec.json.Decoder[Any]
     schemas: list[pa.Schema]
+    #: Whether fractions with more digits than double precision holds have to be looked for.
+    keeps_digits: bool
 
 
 def json_memory(wanted: Sequence[str], layout: TableLayout, *, needs_absent: bool) -> JsonMemory:
@@ -55,7 +64,13 @@ def json_memory(wanted: Sequence[str], layout: TableLayout, *, needs_absent: boo
         for stamps in (pa.int64(), pa.string()):
             fields = [stamps if data_type.is_timestamp else stored_type(data_type) for data_type in types]
             schemas.append(pa.schema(list(zip(wanted, fields, strict=True))))
-    return JsonMemory(json_decoder(wanted), schemas)
+    return JsonMemory(json_decoder(wanted), schemas, any(map(_keeps_digits, layout.columns)))
+
+
+def _keeps_digits(column: ColumnDefinition) -> bool:
+    """Tell whether the column has a type that must not round a fraction. Any dynamic object can get one."""
+    kinds = (innermost(kind) for _, kind in types_by_keys(column.type))
+    return column.is_guessed or any(kind.kind == "numeric" or kind.policy == "dynamic" for kind in kinds)
 
 
 def _arrow_json(data: bytes, schema: pa.Schema) -> pa.Table | None:
@@ -87,16 +102,24 @@ def parse_json(
     data = json_lines(data)
     if not is_utf8(data):
         return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
+    if memory.keeps_digits and has_long_fractions(data):
+        return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     lines = line_ends(data) + (not data.endswith(b"\n"))
     # Each line has to begin an object: Arrow takes a null for a row, and ends the process if it is the first one.
     begin_objects = data.startswith(b"{") and count_pairs(data, b"\n{") == lines - 1
     for schema in memory.schemas if begin_objects else ():
         table = _arrow_json(data, schema)
-        if table is not None and table.num_rows == lines:
+        if table is not None and table.num_rows == lines and not _may_have_rounded(table, layout):
             memory.schemas = [schema]
             columns = [of_type(table.column(name), layout.column(name).type) for name in wanted]
             return ParsedBlock(lines, tuple(wanted), columns, lambda row: first_line + row)
     return _parse_objects(data, lines, wanted, layout, chunk, memory.decoder, unknown=unknown)
+
+
+def _may_have_rounded(table: pa.Table, layout: TableLayout) -> bool:
+    """Tell whether a guessed column of doubles has a value that may have been a long integer in the file."""
+    doubles = (c.name for c in layout.columns if c.is_guessed and c.type == DOUBLE and c.name in table.schema.names)
+    return any((pc.max(pc.abs(table.column(name))).as_py() or 0) >= EXACT_INTEGER_MAX for name in doubles)
 
 
 def _parse_objects(
@@ -137,9 +160,17 @@ def _parse_any_json(
     errors: dict[int, CrateError] = {}
     rows: list[dict[str, Any]] = []
     lines: list[int] = []
-    for line, record in json_by_line(data, chunk):
+    keeps_digits = has_long_fractions(data)
+    for line, record in json_by_line(data, chunk, keeps_digits=keeps_digits):
         if isinstance(record, CrateError):
             errors[len(rows)] = record
+        elif keeps_digits:
+            try:
+                for name, value in record.items():
+                    if type(value) in (Decimal, list, dict) and (column := layout.find(name)) is not None:
+                        record[name] = _cast_decimals(value, column, column.type, ())
+            except RecursionError:
+                errors[len(rows)] = BadCopyFileFormat("JSON parser error: the values are nested too deeply")
         lines.append(line)
         rows.append(record if isinstance(record, dict) else {})
     known = {*layout.position_by_name, *wanted}
@@ -167,14 +198,35 @@ def _parse_any_json(
     return ParsedBlock(len(rows), wanted, columns, lines.__getitem__, errors, absent)
 
 
-def json_by_line(data: bytes, chunk: Chunk) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
-    """Each object with its line, or why the line has none. Blank lines have none either, and that is no error."""
+def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | None, keys: Keys) -> Any:
+    """Replace the Decimals in a value by what the casts of declared types take. Guessed and new keys keep theirs."""
+    if type(value) is Decimal:
+        if data_type is not None and (is_guessed_at(column, keys) or data_type.kind == "undefined"):
+            return value
+        return str(value) if data_type is not None and data_type.kind in ("numeric", "text") else float(value)
+    if type(value) is list:
+        return [_cast_decimals(item, column, data_type and innermost(data_type), keys) for item in value]
+    if type(value) is not dict:
+        return value
+    new = UNDEFINED if data_type and (data_type.policy == "dynamic" or data_type == UNDEFINED) else None
+    return {
+        key: _cast_decimals(part, column, (data_type and data_type.field(key)) or new, (*keys, key))
+        for key, part in value.items()
+    }
+
+
+def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
+    """Each object with its line, or why the line has none. Blank lines have none either, and that is no error.
+
+    With ``keeps_digits``, which is slower, a fraction that double precision would change is a Decimal.
+    """
+    decoder = EXACT_JSON if keeps_digits else _DECODER
     no_text: CrateError | None = None
     start = 0
     for line, text in enumerate(data.split(b"\n"), chunk.first_line):
         next_start = start + len(text) + 1
         try:
-            found = _objects_of(text)
+            found = _objects_of(text, decoder)
         except msgspec.DecodeError as error:
             yield line, BadCopyFileFormat(f"JSON parser error: {error}")
         except RecursionError:
@@ -190,31 +242,31 @@ def json_by_line(data: bytes, chunk: Chunk) -> Iterator[tuple[int, dict[str, Any
         start = next_start
 
 
-def _objects_of(line: bytes) -> list[Any]:
+def _objects_of(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
     """The objects of a line: one, or those of a list that begins or ends here or further up or down."""
     text = line.strip()
     if text in (b"", b"[", b"]", b"],"):
         return []
     try:
-        found = _decode(line)
+        found = _decode(line, decoder)
     except msgspec.DecodeError:
         inner = text.removeprefix(b"[").removesuffix(b",").removesuffix(b"]").strip()
         if inner == text or not inner.startswith(b"{"):
             raise
-        return [_decode(inner)]
+        return [_decode(inner, decoder)]
     is_list = isinstance(found, list) and found and all(isinstance(item, dict) for item in found)
     return found if is_list else [found]
 
 
-def _decode(text: bytes) -> Any:
+def _decode(text: bytes, decoder: msgspec.json.Decoder[Any]) -> Any:
     """The value of a text of JSON, in which numbers may be NaN and Infinity, as Python and Arrow have it."""
     try:
-        return _DECODER.decode(text)
+        return decoder.decode(text)
     except msgspec.DecodeError:
         if b"NaN" not in text and b"Infinity" not in text:
             raise
         try:
-            return json.loads(text)
+            return json.loads(text, parse_float=decoder.float_hook)
         except ValueError:
             pass  # The first error says more.
         raise

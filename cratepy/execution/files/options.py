@@ -44,6 +44,9 @@ class CopyOptions:
     decimal_separator: str | None = None
     #: ``ymd``, ``dmy`` or ``mdy``
     date_order: str | None = None
+    #: The same two options by column, where the statement leaves them open and the column's own values show them.
+    inferred_separators: Mapping[str, str] = field(default_factory=dict)
+    inferred_orders: Mapping[str, str] = field(default_factory=dict)
     #: What stands for NULL in CSV files.
     null_strings: tuple[str, ...] = ()
     #: What stands for it, too, in columns that are no texts.
@@ -55,6 +58,10 @@ class CopyOptions:
     overwrite_duplicates: bool = False
     fail_fast: bool = False
     bulk_rows: int = limits.COPY_BULK_ROWS
+
+    def separator_of(self, column: str) -> str | None:
+        """Return the decimal separator of a column, which is called as in the file."""
+        return self.inferred_separators.get(column, self.decimal_separator)
 
 
 def copy_options(options: Mapping[str, SettingValue], format: str | None) -> CopyOptions:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -21,6 +21,7 @@ from cratepy.execution.files.cells import read_texts
 from cratepy.execution.files.chunks import Chunk, opened, parquet_file, read_chunks
 from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
 from cratepy.execution.files.encodings import as_text
+from cratepy.execution.files.guessed_columns import keep_values, undo_parquet_casts
 from cratepy.execution.files.header import HEADER_BYTES
 from cratepy.execution.files.json_rows import json_memory, parse_json
 from cratepy.execution.files.options import CopyOptions, copy_options
@@ -33,13 +34,19 @@ from cratepy.execution.writes.values import column_of_raw_values
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_schema, arrow_type, stored_type
 from cratepy.model.external import FileColumn, FileTable
-from cratepy.model.names import RelationName
+from cratepy.model.guesses import as_guessed
+from cratepy.model.names import RelationName, quoted_name
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ExternalScan, ScanColumn, output_columns
 from cratepy.model.schema import ColumnDefinition, TableDefinition
+from cratepy.model.types import TEXT
 
 #: Rather too few for a row of a file, so that large files are taken for many rows.
 _ROW_BYTES: Final = 8
+_UPLOAD_HINT: Final = (
+    " (to keep the value, upload into a new table with types.{name}=text; types.{name}={type} casts it instead)"
+)
+_TYPES_HINT: Final = " (say types => {{{name} = 'text'}} to keep the value)"
 _SAMPLE_HINT: Final = " (columns and types were inferred from the first rows; say sample_size => -1 for all)"
 
 
@@ -49,9 +56,13 @@ class FileScan:
     def __init__(self, scan: ExternalScan, table: FileTable, context: StatementContext, outside: Outside) -> None:
         self._scan, self._table, self._outside = scan, table, outside
         self._options = replace(
-            copy_options(table.options, None), missing_words=table.missing_words, bulk_rows=limits.FILE_BATCH_ROWS
+            copy_options(table.options, None),
+            missing_words=table.missing_words,
+            bulk_rows=limits.FILE_BATCH_ROWS,
+            inferred_separators={c.source: c.decimal_separator for c in table.columns if c.decimal_separator},
+            inferred_orders={c.source: c.date_order for c in table.columns if c.date_order},
         )
-        self._layout = layout_of(table.columns)
+        self._layout = layout_of(table.columns, checked=_find_checked_columns(table, self._options.format))
         self._all = [column.source for column in table.columns]
         self._wanted = [column.source for column in scan.columns] or self._all[:1]
         self._ranges = [one for one in column_ranges(scan, context) if one.source not in table.converted]
@@ -106,19 +117,36 @@ class FileScan:
             parsed.columns = [
                 self._with_nulls(name, values[name], is_csv=file.format == "csv") for name in parsed.targets
             ]
-            read_texts(parsed, self._layout, self._options)
+            for place, column in enumerate(map(self._layout.column, parsed.targets)):
+                if column.is_guessed:
+                    keep_values(parsed, place, column, is_csv=file.format == "csv")
+            read_texts(parsed, self._layout, self._options, is_csv=file.format == "csv")
             arrays = [_array(parsed, column) for column in self._scan.columns]
-            raise_first_error(parsed, _SAMPLE_HINT if self._table.rows is None else "")
+            raise_first_error(parsed, self._hint(parsed))
             return batch_of(arrow_schema(output_columns(self._scan)), arrays, parsed.count)
+
+    def _hint(self, parsed: ParsedBlock) -> str:
+        """Return the option that would read the first row that failed, as the end of a message."""
+        if self._table.rows is None:
+            return _SAMPLE_HINT
+        source = parsed.failed_columns.get(min(parsed.errors, default=0))
+        column = next((c for c in self._table.columns if c.source == source and c.is_guessed), None)
+        if column is None:
+            return ""
+        if self._table.uris[0].startswith("upload://"):
+            return _UPLOAD_HINT.format(name=column.name, type=column.type.name)
+        return _TYPES_HINT.format(name=quoted_name(column.name))
 
     def _parsed(self, chunk: Chunk) -> ParsedBlock:
         layout = self._layout
         if not isinstance(chunk.data, bytes):
-            return parse_parquet(chunk.data, self._wanted, layout, chunk.first_line, unknown="ignored")
+            parsed = parse_parquet(chunk.data, self._wanted, layout, chunk.first_line, unknown="ignored")
+            undo_parquet_casts(parsed, chunk.data, layout)
+            return parsed
         if chunk.header is None:
-            return parse_json(
-                chunk, self._all, layout, json_memory(self._all, layout, needs_absent=False), unknown="refused"
-            )
+            memory = json_memory(self._all, layout, needs_absent=False)
+            memory.keeps_digits = not all(column.is_verified for column in self._table.columns)
+            return parse_json(chunk, self._all, layout, memory, unknown="refused")
         # A cell without a name that the sample had no value for may have none later.
         names = [name if layout.find(name) or name in chunk.header.names else "" for name in csv_names(chunk)]
         wanted = self._wanted if set(names) & set(self._wanted) else self._all
@@ -166,9 +194,19 @@ def _array(parsed: ParsedBlock, column: ScanColumn) -> pa.Array:
     return values.cast(arrow_type(column.type))
 
 
-def layout_of(columns: Sequence[FileColumn]) -> TableLayout:
-    """The table that the parsers read for."""
-    defined = tuple(ColumnDefinition(oid=oid, name=c.source, type=c.type) for oid, c in enumerate(columns, 1))
+def _find_checked_columns(table: FileTable, format: str | None) -> set[str]:
+    """Return the columns that may have a value which a cast would change, although nobody asked for that cast."""
+    # Any text column takes the values of JSON as they are spelled, which a cast does not.
+    columns = [column for column in table.columns if column.is_guessed or column.type == TEXT]
+    if format == "parquet":
+        return {column.source for column in columns if column.source in table.converted}
+    return {column.source for column in columns if format != "csv" or not column.is_verified}
+
+
+def layout_of(columns: Sequence[FileColumn], checked: Collection[str] = ()) -> TableLayout:
+    """Return the table that the parsers read for. The ``checked`` columns are marked as guessed."""
+    plain = (ColumnDefinition(oid=oid, name=c.source, type=c.type) for oid, c in enumerate(columns, 1))
+    defined = tuple(as_guessed(column) if column.name in checked else column for column in plain)
     return make_layout(TableDefinition(name=RelationName("", "file"), uuid="", oid=0, columns=defined))
 
 

@@ -1,19 +1,21 @@
-"""Infers the types of columns of texts.
+"""Infers the type of a column of texts from that column's own values.
 
-Every column begins with all readings. Each batch of values takes away those that do not fit it; the first that is left at the end is taken.
-Nothing becomes a number that would lose something by it: ``007`` and numbers beyond 64 bits stay texts.
+A column begins with all readings: a type with a decimal separator or an order of day and month. Each batch of values
+removes the readings that do not fit it, and :meth:`TextColumn.decide` chooses among the rest. No reading may change a
+value, so ``007``, integers beyond 64 bits and times with microseconds stay texts.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
 from cratepy.execution.files.cells import narrowed
-from cratepy.execution.files.days import day_speller
+from cratepy.execution.files.days import SHORT_YEAR, day_speller
+from cratepy.execution.files.long_numbers import SAFE_DIGITS_MAX, Digits, count_digits, loses_digits
 from cratepy.execution.files.numbers import number_speller
 from cratepy.model import compute as pc
 from cratepy.model.schema import SettingValue
@@ -26,41 +28,62 @@ _TIME: Final = r"[T ]([01]\d|2[0-3]):[0-5]\d(:[0-5]\d(\.\d{1,9})?)?"
 _PATTERNS: Final = {
     BOOLEAN: "(?i:true|false)",
     BIGINT: r"-?(0|[1-9]\d{0,18})",
-    DOUBLE: r"-?(0|[1-9]\d{0,14})|[+-]?((0|[1-9]\d*)\.\d*|\.\d+)([eE][+-]?\d{1,3})?|-?\d[eE][+-]\d{1,3}|(?i:nan|-?inf(inity)?)",
+    DOUBLE: r"-?(0|[1-9]\d*)|[+-]?((0|[1-9]\d*)\.\d*|\.\d+)([eE][+-]?\d{1,3})?|-?\d[eE][+-]\d{1,3}|(?i:nan|-?inf(inity)?)",
     DATE: _DAY,
     TIMESTAMP: f"{_DAY}({_TIME})?",
     TIMESTAMPTZ: rf"{_DAY}({_TIME}(Z|[+-]\d\d(:?\d\d)?)?)?",
 }
-_CHOICES: Final = {"decimal_separator": (",", "."), "date_order": ("dmy", "mdy")}
+#: The less usual forms of ISO 8601, and the week alone, which is no day.
+_OTHER_ISO: Final = r"^\d{4}-?(\d\d-?\d\d|W\d\d-?\d)([T ]\d\d[\d:.,]*(Z|[+-]\d\d(:?\d\d)?)?)?$"
+_WEEK: Final = r"\d-?W\d\d(\D?$|[T ])"
+_FINER_THAN_MS: Final = r":\d\d[.,]\d{3}0*[1-9]"
+_CHOICES: Final = {"decimal_separator": (",", "."), "date_order": ("dmy", "mdy", "ymd")}
 #: Values that are tried first, so that a reading that does not fit costs little.
 _FIRST_VALUES: Final = 16
 
 
 class Reading(NamedTuple):
-    """A type, and the value that the option of its kind must have."""
+    """A type, and the value that the option of its kind must have. A choice of None needs no option."""
 
     type: DataType
     option: str = ""
-    choice: Any = None
+    choice: str | None = None
 
 
-def readings(options: Mapping[str, SettingValue], *, only_times: bool = False) -> list[Reading]:
-    """All that the statement's options leave open, the narrowest first."""
-    found = [] if only_times else [Reading(BOOLEAN)]
-    for kind in (*(() if only_times else (BIGINT, DOUBLE)), DATE, TIMESTAMP, TIMESTAMPTZ):
-        option = "decimal_separator" if kind.is_numeric else "date_order"
-        choices = (str(options[option]).lower(),) if option in options else (None, *_CHOICES[option])
-        found += (Reading(kind, option, choice) for choice in choices)
-    return found
+class Decision(NamedTuple):
+    """How a column is read. ``doubt`` continues a warning that begins with the column's name, or is empty."""
+
+    type: DataType = TEXT
+    #: The value of ``decimal_separator`` or ``date_order`` that the column's values have shown.
+    decimal_separator: str | None = None
+    date_order: str | None = None
+    doubt: str = ""
 
 
 class TextColumn:
-    """What the values of a column can be, as far as they were seen."""
+    """What the values of a column can be, as far as they were seen. Strings of JSON can only be times."""
 
-    def __init__(self, candidates: list[Reading]) -> None:
-        self._readings = candidates
+    def __init__(self, options: Mapping[str, SettingValue], *, is_json: bool = False) -> None:
+        self._readings = [] if is_json else [Reading(BOOLEAN)]
+        self._stated = _CHOICES.keys() & options.keys()
+        for kind in (*(() if is_json else (BIGINT, DOUBLE)), DATE, TIMESTAMP, TIMESTAMPTZ):
+            option = "decimal_separator" if kind.is_numeric else "date_order"
+            choices = (str(options[option]).lower(),) if option in self._stated else (None, *_CHOICES[option])
+            self._readings += (Reading(kind, option, choice) for choice in choices)
+        self._takes_iso_only = is_json and "date_order" not in self._stated
+        self._is_iso = True
+        #: The first value of each sort that bears on the decision.
+        self._samples: dict[str, str] = {}
+        #: By decimal separator: the digits of the numbers, and whether double precision would change one.
+        self._digits: dict[str | None, Digits] = {}
+        self._too_long: set[str | None] = set()
         self.example: str | None = None
         self.missing_words: set[str] = set()
+
+    @property
+    def has_fractions(self) -> bool:
+        """Whether a value had a point or a comma while the column could still be one of numbers."""
+        return "point" in self._samples or "comma" in self._samples
 
     def look_at(self, texts: pa.Array) -> None:
         if not self._readings:
@@ -71,15 +94,103 @@ class TextColumn:
         values = values.filter(pc.invert(is_missing))
         if len(values):
             self.example = self.example or values[0].as_py()
-            for some in (values[:_FIRST_VALUES], values):
-                odd = {kind: _unlike(some, kind) for kind in {reading.type for reading in self._readings}}
-                self._readings = [one for one in self._readings if _fits(one, some, odd[one.type])]
+            self._narrow(values[:_FIRST_VALUES])
+            if len(values) > _FIRST_VALUES:
+                self._narrow(values)
 
-    def type(self, options: Mapping[str, SettingValue]) -> DataType:
-        fitting = (
-            one.type for one in self._readings if str(one.choice).lower() == str(options.get(one.option)).lower()
-        )
-        return TEXT if self.example is None else next(fitting, TEXT)
+    def _narrow(self, values: pa.Array) -> None:
+        """Remove the readings that do not fit the values, and note what the others depend on."""
+        odd: dict[DataType, pa.Array] = {}
+        for kind in dict.fromkeys(reading.type for reading in self._readings):
+            # Each pattern takes all values that the narrower one of its kind takes.
+            narrower = {DOUBLE: BIGINT, TIMESTAMP: DATE, TIMESTAMPTZ: TIMESTAMP}.get(kind, kind)
+            odd[kind] = odd[narrower] if narrower in odd and not len(odd[narrower]) else _unlike(values, kind)
+        if DOUBLE in odd:
+            self._note("point", odd.get(BIGINT, values), r"\.")
+            self._note("comma", odd[DOUBLE], "[,\uff0c]")
+        spelled = {one: _respell(one, values, odd[one.type]) for one in self._readings}
+        self._readings = [one for one in self._readings if spelled[one] is not None]
+        unchanged = [one.choice for one in self._readings if one.type == DOUBLE and spelled[one] is values]
+        if unchanged:
+            self._measure(values, unchanged)
+        for one in self._readings:
+            if one.type == DOUBLE and one.choice not in unchanged:
+                self._measure(spelled[one], [one.choice])
+        if any(one.type == TIMESTAMPTZ for one in self._readings):
+            unusual = odd[TIMESTAMPTZ]
+            if pc.any(pc.match_substring(values, ".")).as_py() or len(unusual):
+                self._note("microseconds", values, _FINER_THAN_MS)
+            self._note("short year", unusual, SHORT_YEAR)
+            self._note("week", unusual, _WEEK)
+            self._is_iso &= pc.all(pc.match_substring_regex(unusual, _OTHER_ISO)).as_py() is not False
+
+    def _note(self, sort: str, values: pa.Array, pattern: str) -> None:
+        if sort not in self._samples and len(found := values.filter(pc.match_substring_regex(values, pattern))):
+            self._samples[sort] = found[0].as_py()
+
+    def _measure(self, numbers: pa.Array, choices: list[str | None]) -> None:
+        digits = count_digits(numbers)
+        for choice in choices:
+            self._digits[choice] = digits.merge(self._digits.get(choice, digits))
+        if not self._too_long.issuperset(choices) and loses_digits(numbers):
+            self._too_long.update(choices)
+
+    def decide(self) -> Decision:
+        """Choose the narrowest type that keeps every value. Values that can be read in two ways stay texts."""
+        if self.example is None or not self._readings or "week" in self._samples:
+            return Decision()
+        # For each choice, the first reading is the narrowest.
+        types = {one.choice: one.type for one in reversed(self._readings)}
+        if self._readings[0].type == BOOLEAN:
+            return Decision(BOOLEAN)
+        return self._decide_number(types) if self._readings[0].type.is_numeric else self._decide_time(types)
+
+    def _decide_number(self, types: dict[str | None, DataType]) -> Decision:
+        is_stated, doubt = "decimal_separator" in self._stated, ""
+        choice = None if None in types else next(iter(types))
+        if choice is None and "," in types and "point" in self._samples:
+            doubt = (
+                f"has values like `{self._samples['point']}`, which are read as fractions; "
+                "say decimal_separator => ',' if the point groups thousands, or '.' if it does not"
+            )
+        # Points alone are no proof of thousands: 192.168.100.200 and 1.100.200 look the same.
+        elif choice is not None and not is_stated and (len(types) > 1 or "comma" not in self._samples):
+            example = self._samples.get("comma") or self._samples.get("point", self.example)
+            return Decision(doubt=_stays_text(example, f"decimal_separator => {_either(types)}"))
+        kind = types[choice]
+        if kind == DOUBLE:
+            digits = self._digits[choice]
+            if not self.has_fractions and digits.whole > SAFE_DIGITS_MAX and choice in self._too_long:
+                kind = TEXT
+            elif choice in self._too_long and (kind := digits.choose_type()) == TEXT:
+                doubt = "has numbers with too many digits and is read as text; name a type in types to round them"
+        return Decision(kind, decimal_separator=None if is_stated else choice, doubt=doubt)
+
+    def _decide_time(self, types: dict[str | None, DataType]) -> Decision:
+        is_stated = "date_order" in self._stated
+        choice = None if None in types else next(iter(types))
+        is_open = choice is not None and not is_stated
+        stays_text = Decision(doubt=_stays_text(self.example, f"date_order => {_either(types)}") if is_open else "")
+        if is_open and (len(types) > 1 or "short year" in self._samples):
+            return stays_text
+        order = choice if is_open else None
+        if self._takes_iso_only and (self.missing_words or not self._is_iso):
+            return stays_text._replace(date_order=order)
+        if "microseconds" in self._samples:
+            doubt = (
+                f"has values like `{self._samples['microseconds']}`, finer than milliseconds, and is read as text; "
+                f"name the type {'timestamp' if types[choice] == TIMESTAMP else 'timestamptz'} in types to cut them"
+            )
+            return Decision(date_order=order, doubt=doubt)
+        return Decision(types[choice], date_order=order)
+
+
+def _stays_text(example: str | None, advice: str) -> str:
+    return f"has values like `{example}` and is read as text; say {advice}"
+
+
+def _either(types: Mapping[str | None, DataType]) -> str:
+    return " or ".join(f"'{choice}'" for choice in reversed(list(types)))
 
 
 def _unlike(values: pa.Array, kind: DataType) -> pa.Array:
@@ -96,36 +207,23 @@ def _unlike(values: pa.Array, kind: DataType) -> pa.Array:
     return values.filter(pc.invert(is_like))
 
 
-def _fits(reading: Reading, values: pa.Array, odd: pa.Array) -> bool:
-    """``odd`` are those of the values that have to be spelled anew."""
+def _respell(reading: Reading, values: pa.Array, odd: pa.Array) -> pa.Array | None:
+    """Return the values as SQL spells them, in any order, or None if the reading does not fit them.
+
+    ``odd`` are those of the values that have to be spelled anew. The result is ``values`` itself if there are none.
+    """
     if reading.choice == ",":
         odd = pa.concat_arrays([odd, values.filter(pc.match_substring(values, "."))])
     if not len(odd):
-        return True
+        return values
     texts = [narrowed(text).strip() for text in odd.to_pylist()]
     if reading.type.is_numeric:
         texts = list(map(number_speller(texts, reading.choice, is_whole=False), texts))
     elif reading.type != BOOLEAN:
         texts = list(map(day_speller((), reading.choice), texts))
-    is_spelled = re.fullmatch(_PATTERNS[reading.type], texts[0]) is not None
-    return is_spelled and not len(_unlike(pa.array(texts, pa.string()), reading.type))
-
-
-def settle(columns: Mapping[str, TextColumn], options: dict[str, SettingValue]) -> list[str]:
-    """Add to the options those that the values leave no doubt of. Gives a notice for each choice that is the user's."""
-    notices: list[str] = []
-    for option, (first, second) in _CHOICES.items():
-        if option in options:
-            continue
-        plain, one, other = (
-            {name for name, column in columns.items() if column.type({**options, option: choice}) != TEXT}
-            for choice in (None, first, second)
-        )
-        if one > plain | other or other > plain | one:
-            options[option] = first if one > other else second
-            continue
-        notices += (
-            f"column {name} has values like `{columns[name].example}` and is read as text; say {option} => '{first}' or '{second}'"
-            for name in sorted((one | other) - plain)
-        )
-    return notices
+    if re.fullmatch(_PATTERNS[reading.type], texts[0]) is None:
+        return None
+    spelled = pa.array(texts, pa.string())
+    if len(_unlike(spelled, reading.type)):
+        return None
+    return pa.concat_arrays([spelled, values.filter(pc.invert(pc.is_in(values, odd)))])

@@ -56,6 +56,7 @@ def _call(context: Context, node: tree.Function) -> FileCall:
             case _:
                 raise SQLParseError(f"Options of {name} have names, as in delimiter => ';'")
     types = _types(context, options.pop("types", {}))
+    guessed_types = _types(context, options.pop("guessed_types", {}))
     sample = options.pop("sample_size", -1 if context.stores_rows else limits.FILE_SAMPLE_ROWS)
     if type(sample) is not int or (sample < 1 and sample != -1):
         raise SQLParseError(f"sample_size is a number of rows, or -1 for all, not {sample}")
@@ -67,6 +68,7 @@ def _call(context: Context, node: tree.Function) -> FileCall:
         normalizes_names=boolean_value(options.pop("normalize_names", False)),
         options=tuple((option, setting) for option, setting in options.items() if setting is not None),
         types=types,
+        guessed_types=guessed_types,
         sample_rows=None if sample == -1 else sample,
     )
 

@@ -65,7 +65,7 @@ def test_days_that_can_be_one_day_only_are_read(text: str, expected: str) -> Non
     [
         ("31.12.2024", "it has the day first; say date_order = 'dmy'"),
         ("12/31/2024", "it has the month first; say date_order = 'mdy'"),
-        ("01/02/24", "it has the day first or the month first; say date_order = 'dmy' or 'mdy'"),
+        ("01/02/24", "its year has two digits; say date_order = 'dmy', 'mdy' or 'ymd'"),
         ("01022024", "it has the day first or the month first; say date_order = 'dmy' or 'mdy'"),
         ("", "it is empty; say empty_string_as_null = true"),
     ],

@@ -1,0 +1,200 @@
+"""Applies the rule that a guessed type never changes a value to the columns of a file.
+
+The rule itself is :func:`~cratepy.functions.exact_values.keep_value`, which takes one value. This module first asks of
+a whole column whether any value is in doubt, so that the values of a clean file are never looked at one by one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from decimal import Decimal
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import ConversionError
+from cratepy.execution.files.blocks import ParsedBlock
+from cratepy.execution.files.days import is_number
+from cratepy.execution.files.json_types import group_by_key
+from cratepy.execution.files.long_numbers import EXACT_JSON, loses_digits, text_buffers
+from cratepy.execution.files.parquet_rows import column_type
+from cratepy.execution.writes.layout import TableLayout
+from cratepy.execution.writes.values import convert_raw, text_column
+from cratepy.functions.exact_values import (
+    EXACT_INTEGER_MAX,
+    NeedsDouble,
+    ValueChanged,
+    keep_value,
+    read_text,
+    refusal,
+)
+from cratepy.model import compute as pc
+from cratepy.model.arrow import json_text
+from cratepy.model.schema import ColumnDefinition, Keys
+from cratepy.model.types import DOUBLE, REAL, DataType, innermost
+
+#: Codes and telephone numbers that Arrow would take for numbers: ``007``, ``0x1F``, ``+4930123``.
+_CODE: Final = r"^\+[^.]*$|^[+-]?0[^.eE]"
+_NON_FINITE: Final = frozenset({"nan", "inf", "-inf", "infinity", "-infinity"})
+_USUAL_VALUES: Final[dict[str, type]] = {"text": str, "boolean": bool, "bigint": int, "double precision": float}
+
+
+# --- texts -----------------------------------------------------------------------------------------------------------
+
+
+def cast_unchanged(texts: pa.Array, data_type: DataType) -> pa.Array | None:
+    """Cast a column of texts with Arrow. Return None if that fails, or if it may have changed a value."""
+    stored = text_column(texts, data_type)
+    if stored is None or data_type == REAL:
+        return None
+    if data_type.is_timestamp:
+        # Arrow itself refuses an offset that the type would drop, and digits below the millisecond.
+        return None if is_number(texts) else stored
+    return None if _has_codes(texts) or (data_type == DOUBLE and loses_digits(texts, stored)) else stored
+
+
+def _has_codes(numbers: pa.Array) -> bool:
+    offsets, data = text_buffers(numbers)
+    if not len(data):
+        return False
+    starts = offsets[:-1]
+    first = data.take(starts, mode="clip")
+    rows = np.flatnonzero(first <= ord("0"))
+    signs = first[rows]
+    digits = starts[rows] + (signs == ord("-"))
+    is_padded = (data.take(digits, mode="clip") == ord("0")) & (data.take(digits + 1, mode="clip") != ord("."))
+    rows = rows[(is_padded & (digits + 1 < offsets[rows + 1])) | (signs == ord("+"))]
+    return len(rows) > 0 and pc.any(pc.match_substring_regex(numbers.take(rows), _CODE)).as_py() is True
+
+
+def keep_text(text: str, data_type: DataType, *, may_widen: bool) -> Any:
+    """Return the value of a cell that is spelled as SQL spells it. Raise ValueChanged if the type would change it.
+
+    With ``may_widen`` a fraction for an integer column is returned as a float, for which the writer widens the column.
+    """
+    value: Any = read_text(text.removeprefix("+") if "." in text else text, data_type)
+    if data_type.is_numeric and text.lower() in _NON_FINITE:
+        value = float(text)
+    elif data_type.is_numeric and type(value) is str:
+        is_code = re.fullmatch(r"(\+|-?0)[\d.]+", text) is not None
+        raise ValueChanged("a number would lose the leading zero or plus sign" if is_code else "the value is no number")
+    try:
+        return keep_value(value, data_type)
+    except NeedsDouble:
+        if not may_widen:
+            raise
+        return keep_value(value, DOUBLE)
+
+
+# --- values of JSON and Parquet --------------------------------------------------------------------------------------
+
+
+def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: TableLayout) -> None:
+    """Give guessed columns the file's own values back where Arrow's cast may have changed one without an error."""
+    for place, name in enumerate(parsed.targets):
+        column = layout.find(name)
+        if column is None or not column.is_guessed or name not in batch.schema.names:
+            continue
+        array = batch.column(batch.schema.names.index(name))
+        source = column_type(array.type)
+        if _is_checked_cast(innermost(source), innermost(column.type)):
+            continue
+        if source.is_timestamp or source.kind == "date":
+            utc = array.cast(pa.timestamp(array.type.unit, "UTC")) if getattr(array.type, "tz", None) else array
+            parsed.columns[place] = utc.cast(pa.string())
+        elif innermost(source).is_numeric or innermost(source).kind == "boolean":
+            parsed.columns[place] = array.to_pylist()
+
+
+def _is_checked_cast(source: DataType, target: DataType) -> bool:
+    if source.kind == target.kind or (target.is_timestamp and (source.is_timestamp or source.kind == "date")):
+        return True
+    return (source.is_integer and target.is_numeric) or (source == REAL and target == DOUBLE)
+
+
+def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is_csv: bool) -> None:
+    """Fit the raw values of a query's column to its guessed type, and fail the rows whose values it would change.
+
+    Times, and the numbers and booleans of CSV, are still texts afterwards; ``cells`` reads them. A writer does this
+    step itself, because it can widen the type.
+    """
+    values, data_type = parsed.columns[place], column.type
+    is_time = data_type.is_timestamp or data_type.kind == "date"
+    is_nested = data_type.kind in ("array", "object")
+    if is_csv and not is_nested:
+        return
+    if isinstance(values, pa.Array):
+        is_foreign = pa.types.is_int64(values.type) if is_time else pa.types.is_string(values.type)
+        if not is_foreign or data_type.kind == "text":
+            return
+        values = values.to_pylist()
+    if is_csv:
+        values = [_decode_cell(text, data_type) for text in values]
+    if not _holds_all(values, data_type):
+        values = list(values)
+        for row, value in enumerate(values):
+            try:
+                if not is_time:
+                    values[row] = _keep(value, data_type, column.name, ())
+                elif value is not None and type(value) is not str:
+                    raise refusal(column.name, (), value, data_type, "the value is no date or time")
+            except ConversionError as error:
+                values[row] = None
+                if parsed.errors.setdefault(row, error) is error:
+                    parsed.failed_columns[row] = column.name
+    parsed.columns[place] = values
+
+
+def _decode_cell(text: str | None, data_type: DataType) -> Any:
+    """Return the array or object in a cell of CSV, which is written as JSON or as PostgreSQL writes arrays."""
+    if text is None:
+        return None
+    with contextlib.suppress(msgspec.DecodeError, RecursionError):
+        if text != "{}" or data_type.kind == "object":
+            return EXACT_JSON.decode(text)
+    return read_text(text, data_type)
+
+
+def _holds_all(values: list[Any], data_type: DataType) -> bool:
+    """Tell whether the type surely holds all of these raw values as they are."""
+    kinds = set(map(type, values)) - {type(None)}
+    if kinds <= {_USUAL_VALUES.get(data_type.kind)}:
+        return True
+    if data_type == DOUBLE and kinds <= {int, float}:
+        return all(abs(value) <= EXACT_INTEGER_MAX for value in values if type(value) is int)
+    if data_type.element is not None and kinds == {list}:
+        return _holds_all(list(chain.from_iterable(filter(None, values))), data_type.element)
+    if data_type.kind == "object" and kinds == {dict}:
+        parts = group_by_key(filter(None, values)) if data_type.fields else {}
+        return all(_holds_all(parts.get(field.name, []), field.type) for field in data_type.fields)
+    return kinds == {str} and (data_type.is_timestamp or data_type.kind == "date")
+
+
+def _keep(value: Any, data_type: DataType, name: str, keys: Keys) -> Any:
+    """Return a raw value as the type holds it. A text column holds any value, spelled as JSON spells it."""
+    if value is None or data_type.kind == "undefined":
+        return value
+    if data_type.kind == "text":
+        return json_text(value) if type(value) in (bool, list, dict) else _number_text(value, data_type)
+    if data_type.element is not None and type(value) is list:
+        return [_keep(item, data_type.element, name, keys) for item in value]
+    if data_type.kind == "object" and type(value) is dict:
+        return value | {
+            field.name: _keep(value[field.name], field.type, name, (*keys, field.name))
+            for field in data_type.fields
+            if field.name in value
+        }
+    try:
+        if data_type.kind == "object":
+            raise ValueChanged("the value is no object")
+        return keep_value(value, data_type)
+    except ValueChanged as changed:
+        raise refusal(name, keys, value, data_type, changed.reason) from None
+
+
+def _number_text(value: Any, data_type: DataType) -> Any:
+    return str(value) if type(value) is Decimal else convert_raw(value, data_type)
