@@ -24,6 +24,7 @@ async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) ->
     """The result of the last step; of a MERGE, the number of rows changed."""
     values, types = context.parameters[: plan.first_parameter], context.parameter_types[: plan.first_parameter]
     counts: list[int] = []
+    warnings: tuple[str, ...] = ()
     for place, step in enumerate(plan.steps):
         context = msgspec.structs.replace(context, parameters=values, parameter_types=types)
         try:
@@ -31,6 +32,7 @@ async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) ->
             result = await run(step, context)
             counts.append(0 if isinstance(step, QueryPlan) else abs(result.rowcount))
             rows = await all_rows(result)
+            warnings += result.warnings
         except (CrateError, StaleRouting) as error:
             if not any(counts):
                 raise
@@ -44,8 +46,10 @@ async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) ->
         record = DataType("record", fields=tuple(Field(column.name, column.type) for column in result.columns or ()))
         values, types = (*values, rows), (*types, array_of(record))
     if plan.merge is not None:
-        return Result(rowcount=sum(counts[plan.merge :]))
-    return result if result.columns is None else Result(columns=result.columns, rows=rows)
+        return Result(rowcount=sum(counts[plan.merge :]), warnings=warnings)
+    if result.columns is None:
+        return Result(rowcount=result.rowcount, warnings=warnings)
+    return Result(columns=result.columns, rows=rows, warnings=warnings)
 
 
 async def _check_size(step: Plan, context: StatementContext, run: RunStep) -> None:

@@ -30,7 +30,7 @@ from cratepy.server.sockets import ClientSocket
 NextMessage = Callable[[], Awaitable[FrontendMessage]]
 
 
-async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientSocket) -> int:
+async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientSocket) -> Result:
     """Send the rows of the plan's query; the client takes them as quickly as it reads."""
     result = await session.execute(await session.compile(plan.statement))
     try:
@@ -41,7 +41,7 @@ async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientS
         client.write(output.header())
         count = await _send_rows(result, output, client)
         client.write(output.end() + encoder.COPY_DONE)
-        return count
+        return Result(rowcount=count, notices=result.notices, warnings=result.warnings)
     finally:
         await result.aclose()
 

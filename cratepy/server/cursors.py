@@ -54,6 +54,7 @@ class Cursor:
         self._first = 1
         self._is_drained = False
         self._position = 0
+        self._sent_warnings: set[str] = set()
         if result.rows is not None:
             self._rows = list(result.rows)
             self._is_drained = True
@@ -79,6 +80,12 @@ class Cursor:
                 return await self._goto(max(0, self._position + (count or 0)))
             case _:
                 raise AssertionError(f"direction {plan.direction}")
+
+    def take_warnings(self) -> tuple[str, ...]:
+        """Return the warnings of the query that no earlier call returned. Some arise only with its last row."""
+        new = tuple(warning for warning in self._result.warnings if warning not in self._sent_warnings)
+        self._sent_warnings.update(new)
+        return new
 
     async def aclose(self) -> None:
         await self._result.aclose()

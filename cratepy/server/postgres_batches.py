@@ -17,7 +17,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, DocumentMissing
-from cratepy.execution.results import BulkItem, runs_of
+from cratepy.execution.results import BulkItem, Result, runs_of
 from cratepy.model.parameter_columns import ParameterColumn, ParameterColumns, joined_columns
 from cratepy.model.plan import CompiledStatement
 from cratepy.protocols.postgres import encoder
@@ -25,6 +25,7 @@ from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.repeats import RepeatedColumn, Repeats
 from cratepy.server.portals import PreparedStatement, decoded
+from cratepy.server.postgres_results import write_notices
 from cratepy.server.session import BULK_PLANS, Session, command_tag
 from cratepy.server.sockets import ClientSocket
 
@@ -143,8 +144,12 @@ class ExecuteBatch:
                 client.write(self._before)
                 raise
             session.finish()
+            if result.notices or result.warnings:
+                write_notices(client, result, session.settings)
             items = [BulkItem(result.rowcount)]
         elif values:
+            if self.compiled.notices:
+                write_notices(client, Result(notices=self.compiled.notices), session.settings)
             items = await session.execute_bulk(self.compiled, values, stops_at_error=True)
             assert len(items) == len(values) or items[-1].error is not None, "a bulk write answered too few items"
         else:

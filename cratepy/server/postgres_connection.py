@@ -270,7 +270,7 @@ class PostgresConnection:
         if self.session.transaction_status == "E":
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         if not plan.is_from_client:
-            return Result(rowcount=await copy_to_client(plan, self.session, self._client))
+            return await copy_to_client(plan, self.session, self._client)
         self._is_copying = True
         try:
             return await copy_from_client(plan, self.session, self._client, self._next_message)
@@ -451,6 +451,9 @@ class PostgresConnection:
                 limit = row_limit or 2**62
                 count, is_suspended = await send_some(self._client, portal, rows, limit)
                 if is_suspended:
+                    # The client may never ask for the remaining rows, so it gets the notices now, and only once.
+                    write_notices(self._client, Result(notices=result.notices), self.session.settings)
+                    result.notices = ()
                     self._client.write(encoder.PORTAL_SUSPENDED)
                     return
             else:

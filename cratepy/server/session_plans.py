@@ -155,8 +155,8 @@ async def _fetch(session: Session, compiled: CompiledStatement, parameters: Sequ
     rows = await cursor.fetch(plan)
     session.finish()
     if plan.is_move:
-        return Result(rowcount=len(rows))
-    return Result(columns=cursor.columns, rows=rows)
+        return Result(rowcount=len(rows), warnings=cursor.take_warnings())
+    return Result(columns=cursor.columns, rows=rows, warnings=cursor.take_warnings())
 
 
 async def _close(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:

@@ -82,9 +82,10 @@ class Readers:
                 nursery.start_soon(
                     read, node_id, replace(plan, share=(number, len(nodes)) if is_shared else (0, 1), waits=True)
                 )
-        if plan.returns_summary:
-            return Result(columns=compiled.columns, rows=[row for report in reports for row in report.summary])
         warnings = tuple(warning for report in reports for warning in report.warnings)
+        if plan.returns_summary:
+            summary = [row for report in reports for row in report.summary]
+            return Result(columns=compiled.columns, rows=summary, warnings=warnings)
         return Result(rowcount=sum(report.rowcount for report in reports), warnings=warnings)
 
     async def _ask(self, node_id: str, share: _Share) -> _Report:

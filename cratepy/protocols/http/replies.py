@@ -59,34 +59,40 @@ def chunk(data: bytes) -> bytes:
 LAST_CHUNK: Final = b"0\r\n\r\n"
 
 
-def rows_head(columns: Sequence[OutputColumn], *, with_types: bool) -> bytes:
-    """Everything before the first row."""
+def rows_head(columns: Sequence[OutputColumn], *, with_types: bool, early_warnings: Sequence[str] = ()) -> bytes:
+    """Return everything before the first row. ``early_warnings`` are for a client that may not read to the end."""
     parts = [b'{"cols":', _dump([column.name for column in columns])]
     if with_types:
         parts += [b',"col_types":', orjson.dumps([http_type_id(column.type) for column in columns])]
+    if early_warnings:
+        parts += [b',"early_warnings":', _dump(list(early_warnings))]
     parts.append(b',"rows":[')
     return b"".join(parts)
 
 
-def rows_tail(rowcount: int, duration_ms: float) -> bytes:
+def rows_tail(rowcount: int, duration_ms: float, warnings: Sequence[str] = ()) -> bytes:
     """Everything behind the last row."""
-    return f'],"rowcount":{rowcount},"duration":{_duration(duration_ms)}}}'.encode()
+    return f'],"rowcount":{rowcount},"duration":{_duration(duration_ms)}'.encode() + _body_end(warnings)
 
 
 def count_body(
     rowcount: int, duration_ms: float, *, with_types: bool, is_blank: bool = False, warnings: Sequence[str] = ()
 ) -> bytes:
-    """The body for a statement without a result set: one empty row (none for a blank statement).
-
-    ``warnings`` are a list of texts that CrateDB does not have; its clients take the keys they know.
-    """
+    """The body for a statement without a result set: one empty row (none for a blank statement)."""
     types = ',"col_types":[]' if with_types else ""
     rows = "[]" if is_blank else "[[]]"
     head = f'{{"cols":[]{types},"rows":{rows},"rowcount":{rowcount},"duration":{_duration(duration_ms)}'.encode()
-    return head + b',"warnings":' + _dump(list(warnings)) + b"}" if warnings else head + b"}"
+    return head + _body_end(warnings)
 
 
-def bulk_body(runs: Iterable[tuple[int, CrateError | None, int]], duration_ms: float) -> bytes:
+def _body_end(warnings: Sequence[str]) -> bytes:
+    """Close a reply, after its warnings if it has any. CrateDB has no such key, and its clients ignore it."""
+    return b',"warnings":' + _dump(list(warnings)) + b"}" if warnings else b"}"
+
+
+def bulk_body(
+    runs: Iterable[tuple[int, CrateError | None, int]], duration_ms: float, warnings: Sequence[str] = ()
+) -> bytes:
     """The body of a bulk from (rowcount, error, how many items in a row); a failed item has rowcount -2 and its error."""
     results: list[bytes] = []
     for rowcount, error, times in runs:
@@ -95,7 +101,7 @@ def bulk_body(runs: Iterable[tuple[int, CrateError | None, int]], duration_ms: f
             result = {"rowcount": -2, "error": {"code": error.code, "message": error.labelled}}
         results.append(b",".join([_dump(result)] * times))
     head = f'{{"cols":[],"duration":{_duration(duration_ms)},"results":['
-    return b"".join((head.encode(), b",".join(results), b"]}"))
+    return b"".join((head.encode(), b",".join(results), b"]", _body_end(warnings)))
 
 
 def error_body(error: CrateError, trace: str | None = None) -> bytes:

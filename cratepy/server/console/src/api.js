@@ -37,7 +37,7 @@ async function bounded(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "",
     depth = 0,
-    lists = 0,
+    inRows = false,
     rows = 0,
     end = 0,
     inString = false,
@@ -49,9 +49,8 @@ async function bounded(response) {
       else if (char == '"') inString = !inString;
       else if (inString) escaped = char == "\\";
       else if (char == "]" && --depth == 1) end = text.length + at + 1;
-      else if (char == "[" && ++depth == 1) lists++;
-      // The third list, after names and types, is that of the rows.
-      else if (char == "[" && depth == 2 && lists == 3 && (++rows > ROWS_MAX || end > CHARS_MAX)) {
+      else if (char == "[" && ++depth == 1) inRows = (text + chunk.value.slice(0, at)).endsWith('"rows":');
+      else if (char == "[" && depth == 2 && inRows && (++rows > ROWS_MAX || end > CHARS_MAX)) {
         reader.cancel();
         return (text + chunk.value).slice(0, end) + '],"isCut":true}';
       }
@@ -79,7 +78,7 @@ async function post(stmt, args, signal, flags) {
 
 /** A statement of the user. */
 export const run = async (stmt, args, signal) =>
-  JSON.parse(await bounded(await post(stmt, args, signal, "types&refresh")), exactly);
+  JSON.parse(await bounded(await post(stmt, args, signal, "types&refresh&early_warnings")), exactly);
 
 /** A query of the page: rows as objects. */
 export async function select(stmt, args) {

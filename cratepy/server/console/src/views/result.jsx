@@ -117,7 +117,9 @@ function Rows({ result }) {
 }
 
 export function Result({ result }) {
-  const { text, error, cols = [], rows, rowcount, duration, isCut, warnings = [] } = result;
+  const { text, error, cols = [], rows, rowcount, duration, isCut } = result;
+  // A result that was cut off lacks the complete list of warnings, which follows the rows.
+  const warnings = result.warnings ?? result.early_warnings ?? [];
   const isPlan = /^explain/i.test(text) && cols.length == 1;
   return (
     <section class="result">
