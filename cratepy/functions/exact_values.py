@@ -15,11 +15,14 @@ import re
 from decimal import Decimal
 from typing import Any, Final
 
+import pyarrow as pa
+
 from cratepy.errors import ConversionError, CrateError
 from cratepy.functions import parsing
 from cratepy.functions.casts import convert, json_value_as, plain_text
 from cratepy.functions.texts_of_numbers import float_text
 from cratepy.functions.values import DAY_MS, INTEGER_RANGES, float32
+from cratepy.model import compute as pc
 from cratepy.model.search import part_path
 from cratepy.model.types import BIGINT, NUMERIC, TEXT, DataType, innermost
 
@@ -119,6 +122,18 @@ def _read_elements(item: Any, element: DataType) -> Any:
     return None if item is None else read_text(item, element)
 
 
+def read_string(text: str, data_type: DataType) -> Any:
+    """Return the raw value of a string that a statement gives a whole column. In SQL any value may be quoted.
+
+    The string stands for a number or a boolean only if that is written in exactly this way: ``'21'``, not ``'1.10'``.
+    """
+    value = read_text(text, data_type)
+    if type(value) is list or (type(value) is Decimal and data_type.kind == "numeric"):
+        return value
+    written = repr(float(value)) if type(value) is Decimal else plain_text(value)
+    return value if written == text else text
+
+
 def raw_value(value: Any, data_type: DataType) -> Any:
     """Return a SQL value of the type as a raw value. They differ for numerics only, whose SQL values are strings."""
     if data_type.element is not None and type(value) is list and innermost(data_type).kind == "numeric":
@@ -131,6 +146,19 @@ def has_large_integer(value: Any) -> bool:
     if type(value) is list:
         return any(map(has_large_integer, value))
     return type(value) is int and abs(value) > EXACT_INTEGER_MAX
+
+
+def holds_large_integers(array: pa.Array) -> bool:
+    """Tell the same as :func:`has_large_integer` of a whole column."""
+    while pa.types.is_list(array.type):
+        array = array.flatten()
+    if array.type != pa.int64() or array.null_count == len(array):
+        return False
+    if array.null_count:
+        bounds = pc.min_max(array)
+        return has_large_integer([bounds["min"].as_py(), bounds["max"].as_py()])
+    numbers = array.to_numpy()
+    return bool(numbers.min() < -EXACT_INTEGER_MAX or numbers.max() > EXACT_INTEGER_MAX)
 
 
 def refusal(column: str, keys: tuple[str, ...], value: Any, data_type: DataType, reason: str) -> ConversionError:

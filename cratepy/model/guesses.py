@@ -12,7 +12,6 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.model.schema import ColumnDefinition, Keys, TableDefinition
-from cratepy.model.subcolumns import split_path
 from cratepy.model.types import DOUBLE, DataType, Field, array_of, innermost, is_open
 
 replace = msgspec.structs.replace
@@ -86,9 +85,6 @@ def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition
     """Return why a guessed integer cannot become double precision, as a clause of a message; None if it can."""
     if keys in column.large_integers:
         return "it has held an integer that is too large for double precision"
-    placing = (*definition.primary_key, *definition.partitioned_by, definition.clustered_by or "")
-    if any((column.name, keys) in (split_path(name), (name, ())) for name in placing):
-        return "it decides in which shard a row is stored"
     # The same text would compute something else with a double: 7 / 2 is 3, and a time is read as seconds.
     expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
     expressions += [(f"generated column {other.name}", other.generated_sql or "") for other in definition.columns]

@@ -506,6 +506,8 @@ class PreparePlan(msgspec.Struct, frozen=True, tag_field="$", tag="prepare", kw_
     name: str
     types: tuple[DataType, ...]
     text: str
+    #: How many of the types were written in PREPARE; the session adds those that it infers.
+    declared_count: int = 0
 
 
 class ExecutePlan(msgspec.Struct, frozen=True, tag_field="$", tag="execute", kw_only=True):
@@ -577,6 +579,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[OutputColumn, ...] | None
     parameter_types: tuple[DataType, ...]
     tag: str
+    #: The parameters whose only use is to be stored under a guessed type. Their values must not be cast before that.
+    raw_parameters: frozenset[int] = frozenset()
     is_cacheable: bool = True
     #: The plan is good while the cluster state has this version (routing and schema are baked in).
     state_version: int = 0
@@ -585,6 +589,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     calls_user_functions: bool = False
     #: Whether ``text`` is compiled again when the routing is stale; else the statement fails.
     may_recompile: bool = True
+    #: The client may have been told the types of ``columns``, so compiling it again must not change them.
+    is_described: bool = False
     #: See :class:`SessionView`.
     sees_blob_parts: bool = False
     #: Told with every result.

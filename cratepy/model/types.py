@@ -393,7 +393,7 @@ def common_type(left: DataType, right: DataType) -> DataType:
     """The type both operands of an operation are cast to: the one of higher precedence.
 
     Whether that cast is allowed is the analyzer's question. Arrays combine element-wise; objects keep the left type's
-    parts and add the right's.
+    parts, promoted if both are numbers, and add the right's.
     """
     if left == right or right.kind == "undefined" or right == ANY_JSON:
         return left if left.kind != "undefined" else right
@@ -407,8 +407,10 @@ def common_type(left: DataType, right: DataType) -> DataType:
         if left.kind == "numeric":
             return _common_numeric(left, right)
         if left.kind == "object":
-            known = {field.name for field in left.fields}
-            return object_of(left.fields + tuple(f for f in right.fields if f.name not in known), left.policy)
+            types = {field.name: field.type for field in left.fields}
+            for field in right.fields:
+                types[field.name] = _common_key_type(types.get(field.name, field.type), field.type)
+            return object_of(tuple(Field(name, kind) for name, kind in types.items()), left.policy)
         if is_anonymous(left) and is_anonymous(right) and len(left.attributes) == len(right.attributes):
             return row_of(common_type(a.type, b.type) for a, b in zip(left.attributes, right.attributes, strict=True))
         if left.named is not None:
@@ -422,6 +424,17 @@ def common_type(left: DataType, right: DataType) -> DataType:
     if higher.kind == "numeric" and left.is_numeric and right.is_numeric:
         return _common_numeric(left, right)
     return higher
+
+
+def _common_key_type(left: DataType, right: DataType) -> DataType:
+    """Return the type of a key that two objects have. Numbers are promoted, so that no fraction is cut off."""
+    if left.element is not None and right.element is not None:
+        return array_of(_common_key_type(left.element, right.element))
+    if left.kind == right.kind == "object" or (left.is_numeric and right.is_numeric):
+        return common_type(left, right)
+    # A string beside a number or a boolean: each object keeps the JSON value that it has.
+    are_scalars = all(one.is_numeric or one.kind in ("text", "boolean") for one in (left, right))
+    return UNDEFINED if are_scalars and left.kind != right.kind else left
 
 
 def _common_numeric(left: DataType, right: DataType) -> DataType:

@@ -17,7 +17,8 @@ from cratepy.errors import ConversionError, SQLParseError
 from cratepy.functions.casts import plain_text
 from cratepy.model.canonical_texts import document_text
 from cratepy.model.parameter_columns import ParameterColumn, ParameterColumns, values_of_column
-from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, JSON_TEXT_KINDS, DataType
+from cratepy.model.plan import CompiledStatement
+from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, JSON_TEXT_KINDS, UNDEFINED, DataType, innermost
 from cratepy.protocols.http.statements import column_type, value_type
 from cratepy.protocols.postgres.parameters import parameter_decoder
 from cratepy.protocols.values import double_text
@@ -31,6 +32,16 @@ _KINDS_OF_OBJECTS: Final = frozenset({"object", "geo_shape"})
 def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
     """The types the values of one execution suggest; None is to be inferred."""
     return tuple(map(value_type, arguments))
+
+
+def wanted_types(compiled: CompiledStatement, suggested: Sequence[DataType | None]) -> tuple[DataType, ...]:
+    """Return the types that the arguments are fitted to: undefined for those that a guessed type takes as they are."""
+    if not compiled.raw_parameters:
+        return compiled.parameter_types
+    # Numerics are still made SQL values, because messages between nodes carry no integer beyond 64 bits.
+    raw = {i for i, kind in enumerate(suggested) if kind is None or innermost(kind).kind != "numeric"}
+    raw &= compiled.raw_parameters
+    return tuple(UNDEFINED if i in raw else kind for i, kind in enumerate(compiled.parameter_types))
 
 
 def fitted(
@@ -108,6 +119,8 @@ def _other_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
 
 def _is_right(suggested: DataType | None, data_type: DataType) -> bool:
     """Whether values that suggest the one type are values of the other as they are."""
+    if data_type is UNDEFINED:
+        return True
     return suggested is not None and (suggested == data_type or suggested.kind == data_type.kind == "object")
 
 

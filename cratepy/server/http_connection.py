@@ -41,7 +41,7 @@ from cratepy.server.blobs import BLOB_PATH, answer_blob
 from cratepy.server.console.serving import console_reply, is_for_console
 from cratepy.server.conversations import Conversations
 from cratepy.server.host_based import is_local
-from cratepy.server.http_arguments import BulkArguments, argument_types, fitted
+from cratepy.server.http_arguments import BulkArguments, argument_types, fitted, wanted_types
 from cratepy.server.http_login import HttpLogin
 from cratepy.server.readiness import LEVELS, unready_reason
 from cratepy.server.session import BULK_PLANS, Session, SessionServices
@@ -362,7 +362,7 @@ class _SqlReply:
         types = argument_types(request.arguments)
         compiled = await session.compile(pieces[0][1], types)
         result = await session.execute(
-            compiled, fitted(request.arguments, types, compiled.parameter_types), is_refreshed=self.is_refreshed
+            compiled, fitted(request.arguments, types, wanted_types(compiled, types)), is_refreshed=self.is_refreshed
         )
         try:
             is_kept = await self.give(result)
@@ -382,7 +382,7 @@ class _SqlReply:
             raise UnsupportedFeature("Bulk operations for statements that return result sets is not supported")
         if not isinstance(compiled.plan, BULK_PLANS):
             raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
-        inferred = compiled.parameter_types
+        inferred = wanted_types(compiled, arguments.types)
         if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.are_right(inferred):
             values = arguments.values(inferred)
         else:

@@ -23,6 +23,7 @@ from cratepy.execution.results import Result
 from cratepy.functions.casts import convert
 from cratepy.functions.conversions import can_cast
 from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.functions.exact_values import raw_value
 from cratepy.model.expressions import Literal
 from cratepy.model.names import quoted_name
 from cratepy.model.plan import CommandPlan, CompiledStatement, ConstraintPlan, ExecutePlan, PreparePlan, ScriptPlan
@@ -45,7 +46,7 @@ async def prepare(session: Session, compiled: CompiledStatement, _parameters: Se
     if len(session.prepared) >= limits.PG_STATEMENTS_MAX:
         raise TooManyRequests(f"A session has at most {limits.PG_STATEMENTS_MAX} prepared statements")
     checked = await session.compile(plan.text, plan.types)
-    session.prepared[plan.name] = replace(plan, types=checked.parameter_types)
+    session.prepared[plan.name] = replace(plan, types=checked.parameter_types, declared_count=len(plan.types))
     return Result()
 
 
@@ -73,6 +74,9 @@ async def execute(session: Session, compiled: CompiledStatement, parameters: Seq
     inner, context = await _prepared(session, plan), session.context(compiled, parameters)
     values = []
     for number, (given, wanted) in enumerate(zip(plan.arguments, inner.parameter_types, strict=True), 1):
+        if number - 1 in inner.raw_parameters and number > session.prepared[plan.name].declared_count:
+            values.append(raw_value(value_of(given, NO_COLUMNS, context), given.type))
+            continue
         if not can_cast(given.type, wanted, explicit=given.type == TEXT):
             raise TypeMismatch(f"parameter ${number} of type {given.type.name} cannot be cast to {wanted.name}")
         exact = exact_number(given) if isinstance(given, Literal) and wanted.kind == "numeric" else given

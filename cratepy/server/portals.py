@@ -8,16 +8,31 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
+import msgspec
 import pyarrow as pa
 
 from cratepy.errors import ProtocolViolation, UnsupportedFeature
 from cratepy.execution.results import Result
+from cratepy.functions.exact_values import ValueChanged, keep_value, read_text
+from cratepy.model.guesses import is_widening
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.relations import OutputColumn
 from cratepy.model.state import ClusterState
-from cratepy.model.types import BYTEA, OBJECT, DataType, array_of, innermost, type_oid
+from cratepy.model.types import (
+    BYTEA,
+    NUMERIC_KINDS,
+    OBJECT,
+    TEXT,
+    TIMESTAMP_KINDS,
+    DataType,
+    array_of,
+    innermost,
+    type_oid,
+)
 from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.oids import UNSPECIFIED_OIDS, parameter_type
@@ -34,11 +49,28 @@ from cratepy.protocols.postgres.styles import Styles
 from cratepy.server.session import Session
 
 _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
+#: The kinds whose ordinary decoders would change a text: drop its leading zeros, its last digits, its time or offset.
+_READ_RAW: Final = NUMERIC_KINDS | TIMESTAMP_KINDS | {"date", "boolean"}
 
 
 def decoded(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list[object]:
     """The values of a Bind. Raises what the decoders raise."""
     return [None if value is None else decode(value) for decode, value in zip(decoders, values, strict=True)]
+
+
+def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
+    """Return the value of a text if the type holds it, and otherwise the raw value, about which the writer decides."""
+    value = read_text(decode_text(data), data_type)
+    try:
+        return keep_value(value, data_type)
+    except ValueChanged:
+        # Messages between nodes carry no integer beyond 64 bits.
+        return Decimal(value) if type(value) is int else value
+
+
+def _decode_each(decode: Decoder, column: Sequence[bytes | None] | RepeatedColumn) -> list[Any]:
+    items = column.items() if isinstance(column, RepeatedColumn) else column
+    return [None if item is None else decode(item) for item in items]
 
 
 class PreparedStatement:
@@ -52,6 +84,8 @@ class PreparedStatement:
         self.compiled: CompiledStatement | None = None
         #: Columns the client may have been told.
         self._columns: tuple[OutputColumn, ...] | None = None
+        #: The types of the parameters that the client may have been told.
+        self._first_types: tuple[DataType, ...] = ()
         self._state_version = -1
         self._view_key: tuple[Any, ...] = ()
         self._is_used = False
@@ -93,10 +127,12 @@ class PreparedStatement:
             if _shape(fresh.columns) != _shape(self._columns):
                 self.compiled = None
                 raise UnsupportedFeature("cached plan must not change result type")
-            if fresh.parameter_types != compiled.parameter_types:
+            if (fresh.parameter_types, fresh.raw_parameters) != (compiled.parameter_types, compiled.raw_parameters):
                 self._decoders.clear()
         else:
-            self._columns = fresh.columns
+            self._columns, self._first_types = fresh.columns, fresh.parameter_types
+        if fresh.columns is not None:
+            fresh = msgspec.structs.replace(fresh, is_described=True)
         self.compiled = fresh
         self._state_version = state.version
         self._view_key = session.view_key
@@ -120,10 +156,10 @@ class PreparedStatement:
         """One decoder per parameter; ``formats`` as in Bind."""
         found = self._decoders.get(formats)
         if found is None:
-            types = self._wire_types()
             found = [
-                parameter_decoder(data_type, self._declared_oid(i), is_binary=bool(code))
-                for i, (data_type, code) in enumerate(zip(types, column_formats(formats, len(types)), strict=True))
+                self._raw_decoder(i, data_type, is_binary=is_binary)
+                or parameter_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
+                for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
             ]
             self._decoders[formats] = found
         return found
@@ -145,21 +181,39 @@ class PreparedStatement:
 
     def column_decoders(self, formats: tuple[int, ...]) -> list[ColumnDecoder]:
         """One decoder per parameter that takes the values of many Binds."""
-        types = self._wire_types()
         return [
-            column_decoder(data_type, self._declared_oid(i), is_binary=bool(code))
-            for i, (data_type, code) in enumerate(zip(types, column_formats(formats, len(types)), strict=True))
+            column_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
+            if (raw := self._raw_decoder(i, data_type, is_binary=is_binary)) is None
+            else partial(_decode_each, raw)
+            for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
         ]
 
     def are_read_at_once(self, formats: tuple[int, ...], columns: Sequence[RepeatedColumn]) -> bool:
         """Whether these values of many Binds are decoded column by column, quickly."""
-        types = self._wire_types()
         return all(
-            is_read_at_once(data_type, self._declared_oid(i), column, is_binary=bool(code))
-            for i, (data_type, code, column) in enumerate(
-                zip(types, column_formats(formats, len(types)), columns, strict=True)
-            )
+            is_read_at_once(data_type, self._declared_oid(i), column, is_binary=is_binary)
+            for i, ((data_type, is_binary), column) in enumerate(zip(self._wire_forms(formats), columns, strict=True))
         )
+
+    def _wire_forms(self, formats: tuple[int, ...]) -> list[tuple[DataType, bool]]:
+        """Return the type that each parameter is read as, and whether it is binary.
+
+        A client that was told of an integer goes on sending one in binary after the column has been widened.
+        """
+        types = self._wire_types()
+        codes = column_formats(formats, len(types))
+        return [
+            (told if code and is_widening(told, data_type) else data_type, bool(code))
+            for data_type, told, code in zip(types, self._first_types, codes, strict=True)
+        ]
+
+    def _raw_decoder(self, position: int, data_type: DataType, *, is_binary: bool) -> Decoder | None:
+        """Return the decoder of a text whose type only a guessed column gives; None for any other parameter."""
+        assert self.compiled is not None
+        is_raw = position in self.compiled.raw_parameters and self._declared_oid(position) in UNSPECIFIED_OIDS
+        if is_binary or not is_raw or innermost(data_type).kind not in _READ_RAW:
+            return None
+        return partial(_decode_raw, parameter_decoder(TEXT, 0, is_binary=False), data_type)
 
     def _wire_types(self) -> tuple[DataType, ...]:
         """What the parameters are read as: what the client declared, unless the statement reads JSON or bytes otherwise."""

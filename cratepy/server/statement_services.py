@@ -16,7 +16,7 @@ import msgspec
 from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, TemporaryRelationLost
+from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
 from cratepy.execution.chains import all_rows
 from cratepy.execution.engine.constants import constant_values, fold
 from cratepy.execution.engine.engine import Engine
@@ -27,6 +27,7 @@ from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.upkeep.row_counts import RowCounts
 from cratepy.model.compile_budget import CompileBudget
+from cratepy.model.guesses import is_widening
 from cratepy.model.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.plan import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
 from cratepy.model.schema import ViewDefinition
@@ -152,6 +153,12 @@ class StatementServices:
             state = msgspec.structs.replace(state, nodes=nodes)
         work = partial(self._compile, compiled.text, view, compiled.parameter_types, state)
         (again,) = await self.for_sessions.compiler.run(compiled.text, work)
+        if compiled.is_described:
+            pairs = zip(compiled.columns or (), again.columns or (), strict=False)
+            if any(is_widening(told.type, column.type) for told, column in pairs):
+                # Drivers know these words, and prepare the statement again.
+                raise UnsupportedFeature("cached plan must not change result type")
+            again = msgspec.structs.replace(again, is_described=True)
         if isinstance(again.plan, DeclarePlan | SessionCallsPlan):  # Execution was given only the query in it.
             return msgspec.structs.replace(again, plan=again.plan.query, columns=again.plan.query.columns)
         return again

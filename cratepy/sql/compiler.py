@@ -86,6 +86,7 @@ def compile_text(
                 plan=planned.plan,
                 columns=planned.columns,
                 parameter_types=analysis.parameter_types,
+                raw_parameters=analysis.raw_parameters,
                 tag=analysis.tag,
                 is_cacheable=analysis.is_cacheable,
                 state_version=state.version,

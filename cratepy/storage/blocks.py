@@ -16,7 +16,7 @@ from cratepy.errors import StaleRouting
 from cratepy.model.arrow import stored_type
 from cratepy.model.schema import TableDefinition
 from cratepy.model.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
-from cratepy.model.types import BIGINT, TEXT, DataType
+from cratepy.model.types import BIGINT, DOUBLE, TEXT, DataType, innermost
 from cratepy.storage.cells import CellReader, as_type, cell_reader
 
 ID: Final = "_id"
@@ -42,10 +42,31 @@ def _read_null(row: int) -> None:
     return None
 
 
+def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
+    """Return the sources of the columns and leaves whose guessed type is double precision, or an array of it."""
+    found = set()
+    for column in definition.columns:
+        if column.is_guessed and innermost(column.type) == DOUBLE:
+            found.add(f"c{column.oid}")
+        if guessed := set(column.guessed_keys):
+            leaves = subcolumns_of(column)
+            found.update(leaf.source for leaf in leaves if leaf.path in guessed and innermost(leaf.type) == DOUBLE)
+    return frozenset(found)
+
+
 class Layout:
     """The columns of a table as storage sees them: what each source is; a new one per definition."""
 
-    __slots__ = ("columns", "definition", "indexed", "is_sealed", "is_synchronous", "leaves", "types")
+    __slots__ = (
+        "columns",
+        "definition",
+        "guessed_doubles",
+        "indexed",
+        "is_sealed",
+        "is_synchronous",
+        "leaves",
+        "types",
+    )
 
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
@@ -62,6 +83,8 @@ class Layout:
             **{source: leaf.type for source, leaf in self.leaves.items()},
             **SYSTEM_TYPES,
         }
+        #: The columns and leaves of double precision whose older rows may have been stored as integers.
+        self.guessed_doubles = _find_guessed_doubles(definition)
         #: Sources that may get an index of their values.
         self.indexed = frozenset(
             source

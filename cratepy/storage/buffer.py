@@ -335,6 +335,10 @@ class WriteBuffer:
         parts = [ids.hashes if isinstance(ids, IdArray) else hash_ids(ids) for ids in self._chunks.ids]
         return np.concatenate(parts)
 
+    def batches(self) -> list[pa.RecordBatch]:
+        """Return all rows, dead ones included, with the types that they were written with."""
+        return [block.batch for block in self._chunks.blocks if block.row_count]
+
     def schemas(self) -> list[pa.Schema]:
         """The different schemas of the chunks."""
         found: list[pa.Schema] = []

@@ -10,7 +10,9 @@ A page says what is true of its ids now, not what happened to them. So reading f
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
@@ -31,6 +33,9 @@ from cratepy.storage.merging import LiveSegment
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.stored import SegmentDamaged, StoredBlock
+
+#: The metadata of a page that lists, in JSON, the sub-columns which may have been widened to double precision.
+DOUBLE_LEAVES: Final = b"double_leaves"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,6 +158,8 @@ def _rows_after(
     """A page of rows, and the last sequence number that it covers if there are more."""
     names = [*(source for _, source in layout.columns), ID, VERSION]
     schema = pa.schema([pa.field(name, stored_type(layout.types[name])) for name in names])
+    if leaves := sorted(layout.guessed_doubles.difference(names)):
+        schema = schema.with_metadata({DOUBLE_LEAVES: msgspec.json.encode(leaves)})
     batches: list[pa.RecordBatch] = []
     looked_at = size = 0
     for block, places, seq_nos in _blocks_after(segments, after):
@@ -162,7 +169,7 @@ def _rows_after(
         looked_at += len(places)
         after = int(seq_nos[-1])
         batch = block.batch_of(pa.schema([block.schema.field(name) for name in names if block.has(name)]))
-        batch = conformed(batch, schema)
+        batch = conformed(batch, schema).replace_schema_metadata(schema.metadata)
         if wanted is not None:
             texts = routing_texts(layout.definition, batch.column(ID), batch).take(pa.array(places))
             hashes: np.ndarray = routing_hashes(texts) % wanted.modulus

@@ -202,6 +202,28 @@ def get_rows(
     state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
 ) -> list[tuple[Any, ...] | None]:
     """One tuple of SQL values per id, or None: no such row. Raises StaleRouting for a source not known here."""
+    rows = _stored_rows(state, ids, sources, layout)
+    doubles = layout.guessed_doubles
+    if not doubles or doubles.isdisjoint(sources):
+        return rows
+    # Rows that were written before a column was widened hold integers, and so do the readers that their blocks keep.
+    are_doubles = [source in doubles for source in sources]
+    return [
+        row
+        and tuple(_as_double(value) if is_double else value for value, is_double in zip(row, are_doubles, strict=True))
+        for row in rows
+    ]
+
+
+def _as_double(value: Any) -> Any:
+    if type(value) is list:
+        return [_as_double(item) for item in value]
+    return float(value) if type(value) is int else value
+
+
+def _stored_rows(
+    state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
+) -> list[tuple[Any, ...] | None]:
     if len(ids) <= _SINGLE_LOOKUPS_MAX:
         return [_row_values(find_row(state, row_id), sources, layout) for row_id in ids]
     places = find_rows(state, IdArray.of(ids))

@@ -19,6 +19,7 @@ import pyarrow as pa
 
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
+from cratepy.model.types import innermost
 from cratepy.storage.blocks import ID, Layout
 from cratepy.storage.codes import Codes
 from cratepy.storage.columns import ColumnCache, live_rows, taken
@@ -88,6 +89,7 @@ class LiveBlock:
             self.index,
             0 if self.selection is None else self.live.generation,
             "codes",
+            self.layout.type_of(source).kind,
         )
         try:
             found: Codes | None = self.cache.get(
@@ -184,18 +186,15 @@ def _column(
         return _documents(live, index, selection, layout)
     data_type = layout.type_of(source)
     leaf = layout.leaves.get(source)
+    generation = 0 if selection is None else live.generation
+    # Scans from before and after a widening read the same stored column as different types.
+    key = (live.segment.key, source, index, generation, innermost(data_type).kind)
     if leaf is not None and not block.has(source):
-        generation = 0 if selection is None else live.generation
-        made: pa.Array = cache.get(
-            (live.segment.key, source, index, generation), lambda: subcolumn_in_flight(block, leaf, selection)
-        )
+        made: pa.Array = cache.get(key, lambda: subcolumn_in_flight(block, leaf, selection))
         return made
     if not block.has(source):
         return pa.nulls(count, arrow_type(data_type))
-    generation = 0 if selection is None else live.generation
-    column: pa.Array = cache.get(
-        (live.segment.key, source, index, generation), lambda: block.flight(source, data_type, selection)
-    )
+    column: pa.Array = cache.get(key, lambda: block.flight(source, data_type, selection))
     return column
 
 

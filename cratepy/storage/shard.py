@@ -33,6 +33,7 @@ from cratepy.storage.confirmation import Confirmation
 from cratepy.storage.core import PUT_OFF, ShardCore
 from cratepy.storage.filesystem import FileSystem
 from cratepy.storage.follower import Following
+from cratepy.storage.large_integers import stores_large_integer
 from cratepy.storage.lookup import get_rows, newest_change
 from cratepy.storage.maintainer import ShardMaintainer
 from cratepy.storage.merger import Pause, ShardMerger, no_pause
@@ -266,6 +267,11 @@ class Shard:
         if synced[0] >= log.tail[0] or not core.layout.is_synchronous:
             return None
         return None if newest_change(core.state, ids) <= synced[1] else log.tail[0]
+
+    def stores_large_integer(self, source: str) -> bool:
+        """Tell whether a row, refreshed or not, has an integer beyond 2**53 in a column or sub-column."""
+        self._core.raise_if_unusable()
+        return stores_large_integer(self._core, source)
 
     def scan(self, sources: Sequence[str], *, ranges: Sequence[ColumnRange] = ()) -> list[pa.RecordBatch]:
         """Live rows as of the last refresh; columns named by source, in-flight types, at most a block of rows each.

@@ -92,7 +92,7 @@ def test_a_handler_node_that_has_not_heard_of_a_column_keeps_its_value(clauses: 
     run_script(script, nodes=2)
 
 
-def test_a_statement_fails_if_a_column_that_it_uses_is_dropped_renamed_or_widened(tmp_path: Path) -> None:
+def test_a_statement_fails_if_a_column_that_it_uses_is_dropped_or_renamed(tmp_path: Path) -> None:
     swap = [f"ALTER TABLE t RENAME COLUMN {old} TO {new}" for old, new in (("v", "x"), ("w", "v"), ("x", "w"))]
     drop, touch = "ALTER TABLE t DROP COLUMN w", "UPDATE t SET guessed = 0.5 WHERE id = 1 AND d = 0"
 
@@ -102,7 +102,6 @@ def test_a_statement_fails_if_a_column_that_it_uses_is_dropped_renamed_or_widene
             ("UPDATE t SET v = v + w WHERE v > 0", [drop], '"w" was dropped'),
             ("UPDATE t SET w = 9 WHERE v > 0", [drop], '"w" was dropped'),
             ("UPDATE t SET v = 9 WHERE w > 0", [drop, touch], '"w" was dropped'),
-            ("UPDATE t SET v = guessed + 1 WHERE v > 0", [touch], '"guessed" changed its type'),
         ):
             await create_table(node)
             with before_first_read(node, *others), pytest.raises(VersionConflict, match=message):

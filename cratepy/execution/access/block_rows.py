@@ -8,9 +8,11 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.errors import StaleRouting
 from cratepy.execution.batches import batch_of
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, from_arrow, to_arrow
+from cratepy.model.guesses import find_widened
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
 from cratepy.records import dataclass
@@ -166,4 +168,11 @@ def unsearched_rows(scan: Scan, shard: Shard, matches: Matches, ranges: Sequence
 def _check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
     for column in scan.columns if blocks else ():
         if not column.source.startswith("_"):
-            blocks[0].layout.type_of(column.source)
+            stored = blocks[0].layout.type_of(column.source)
+            if stored != column.type and (find_widened(column.type, stored) or find_widened(stored, column.type)):
+                raise widened_meanwhile(column)
+
+
+def widened_meanwhile(column: ScanColumn) -> StaleRouting:
+    """Return the error that has a statement compiled again, because its plan and a shard disagree about a type."""
+    return StaleRouting(f"column {column.name} was widened after the statement had been planned")

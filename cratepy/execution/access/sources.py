@@ -23,6 +23,7 @@ from cratepy.execution.access.block_rows import (
     read_all,
     takes_all_ways,
     unsearched_rows,
+    widened_meanwhile,
 )
 from cratepy.execution.access.index_scans import ScanReader, scan_reader
 from cratepy.execution.access.materialized_rows import MaterializedRows
@@ -229,7 +230,10 @@ def as_scanned(batch: pa.RecordBatch, columns: Sequence[ScanColumn], sources: Se
         else:
             array = batch.column(position)
             if array.type != wanted:
-                array = array.cast(wanted)
+                try:
+                    array = array.cast(wanted)
+                except pa.ArrowInvalid as error:
+                    raise widened_meanwhile(column) from error
         arrays.append(array)
         fields.append(pa.field(f"c{column.id}", wanted))
     return batch_of(pa.schema(fields), arrays, rows)

@@ -22,8 +22,12 @@ from cratepy.execution.writes.primary import PrimaryWriter
 from cratepy.execution.writes.requests import decode_rows
 from cratepy.model.arrow import stored_type
 from cratepy.model.mirrors import HashRange, MirrorCheckpoint, MirrorSource
+from cratepy.model.schema import TableDefinition
+from cratepy.model.subcolumns import subcolumns_of
+from cratepy.model.types import DOUBLE, innermost
 from cratepy.records import dataclass
 from cratepy.storage.blocks import ID, VERSION
+from cratepy.storage.change_feed import DOUBLE_LEAVES
 from cratepy.storage.ids import IdArray
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
@@ -185,14 +189,17 @@ class ShardMirror:
             page = decode_rows(encoded)
             page.validate(full=True)
             ids, versions, rows = page.column(ID), page.column(VERSION), page.drop_columns([ID, VERSION])
-        except (pa.ArrowException, OSError, KeyError, StopIteration) as error:
+            doubles = msgspec.json.decode((page.schema.metadata or {}).get(DOUBLE_LEAVES, b"[]"), type=frozenset[str])
+        except (pa.ArrowException, msgspec.DecodeError, OSError, KeyError, StopIteration) as error:
             raise BadRequest(f"the source has sent rows that cannot be read: {error}") from error
         if (ids.type, versions.type) != (pa.string(), pa.int64()) or ids.null_count or versions.null_count or not ids:
             raise BadRequest("the source has sent rows without ids or versions")
         types = {f"c{column.oid}": stored_type(column.type) for column in self.copy.definition.columns}
-        if any(types.get(field.name) != field.type for field in rows.schema):
+        # A segment that is written before a key is widened here would cut the fractions of its sub-column for good.
+        lacks_doubles = doubles and not doubles <= _double_leaves(self.copy.definition)
+        if lacks_doubles or any(types.get(field.name) != field.type for field in rows.schema):
             raise StaleRouting(f"the source has other columns than {self.copy.definition.name}")
-        return self._batch("index", IdArray(ids), rows, versions.to_numpy().tolist())
+        return self._batch("index", IdArray(ids), rows.replace_schema_metadata(None), versions.to_numpy().tolist())
 
     def _batch(
         self,
@@ -216,3 +223,8 @@ class ShardMirror:
             while ids := await trio.to_thread.run_sync(lambda: self.copy.changes.oldest_ids(until=until)):
                 await self._write(self._batch("delete", ids))
             self.checkpoint = replace(self.checkpoint, stale_until=-1)
+
+
+def _double_leaves(definition: TableDefinition) -> set[str]:
+    leaves = (leaf for column in definition.columns for leaf in subcolumns_of(column))
+    return {leaf.source for leaf in leaves if innermost(leaf.type) == DOUBLE}

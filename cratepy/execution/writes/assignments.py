@@ -15,6 +15,7 @@ import pyarrow as pa
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.coercion import coerce_column
+from cratepy.execution.writes.column_changes import find_cut_fractions
 from cratepy.execution.writes.guesses import target_values
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.objects import holds_objects
@@ -85,6 +86,8 @@ def changed_rows(
     values: Sequence[pa.Array | list[Any]] | None = assigned
     are_raw = [is_raw_target(item.name, layout) for item in changes.assignments]
     if values is None:
+        computed = [item for item in changes.assignments if not isinstance(item.expression, Column)]
+        find_cut_fractions(computed, columns, layout, block.errors)
         values = _new_values(changes.assignments, are_raw, columns, count, engine, context, block.errors)
     grown: dict[str, DataType] = {}
     parts: dict[str, list[tuple[tuple[str | int, ...], list[Any]]]] = {}
@@ -106,6 +109,7 @@ def changed_rows(
     add_generated(block, changes.generated, {item.name for item in changes.assignments}, engine, context)
     check_columns(block)
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
+    find_cut_fractions(changes.returning, block.columns, layout, block.errors)
     return block, grown
 
 

@@ -21,7 +21,7 @@ from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUn
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.coercion import coerce_column
-from cratepy.execution.writes.growth import definition_of, grow, has_older_nodes, make_partitions
+from cratepy.execution.writes.growth import SchemaGrowth, definition_of, has_older_nodes, make_partitions
 from cratepy.execution.writes.identity import place_rows
 from cratepy.execution.writes.layout import Layouts, TableLayout
 from cratepy.execution.writes.parts import RowWrites
@@ -74,6 +74,7 @@ class BlockWriter:
         router: WriteRouter,
         updater: Updater,
         layouts: Layouts,
+        growth: SchemaGrowth,
         sequences: Sequences | None,
     ) -> None:
         self._cluster = cluster
@@ -82,6 +83,7 @@ class BlockWriter:
         self._router = router
         self._updater = updater
         self._layouts = layouts
+        self._growth = growth
         self._sequences = sequences
         self.ids = IdMaker(clock)
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
@@ -178,7 +180,7 @@ class BlockWriter:
                 if begun is None:
                     place_rows(block, self._cluster.state)
                 return block, begun
-            definition = await grow(self._cluster, definition, grown, block.large_integers)
+            definition = await self._growth.grow(definition, grown, block.large_integers)
         raise VersionConflict(f"Other writers changed the columns of {program.table} again and again")
 
     async def _place(self, block: RowBlock) -> None:

@@ -25,6 +25,7 @@ from cratepy.execution.writes.assignments import is_constant, is_raw_target
 from cratepy.execution.writes.begun import BegunWrite, run_at_once
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
+from cratepy.execution.writes.column_changes import restart_if_widened
 from cratepy.execution.writes.found_rows import FoundRows, Pace, piece_of_found, piece_of_newer
 from cratepy.execution.writes.growth import definition_of
 from cratepy.execution.writes.inserts import RunQuery, one_by_one
@@ -100,6 +101,8 @@ class Changer:
                 pieces.extend(piece.moved(read) for piece in outcome.pieces)
                 read += len(found.ids)
                 if outcome.errors:
+                    if not changed:
+                        restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
                     raise _told(outcome.errors, changed=changed)
         if not changed and self._lost_version_to_resize(plan, before):
             return await self.update(plan, context)

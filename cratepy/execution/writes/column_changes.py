@@ -1,4 +1,4 @@
-"""Detects that a column was dropped or renamed while a statement that uses it is writing.
+"""Detects that a column was dropped, renamed or widened while a statement that uses it is writing.
 
 A plan names the columns that it writes and reads the others by oid. Rows are always written with the newest definition
 of the table, in which such a name may be missing or belong to another column. The statement has to fail then.
@@ -6,13 +6,21 @@ of the table, in which such a name may be missing or belong to another column. T
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, TypeGuard
 
-from cratepy.errors import VersionConflict
+import pyarrow as pa
+
+from cratepy.errors import CrateError, StaleRouting, VersionConflict
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.row_expressions import columns_of
+from cratepy.functions.evaluate import subexpressions
+from cratepy.model.arrow import from_arrow
+from cratepy.model.expressions import Expression, Literal
+from cratepy.model.guesses import find_widened
 from cratepy.model.relations import Item
-from cratepy.model.schema import ColumnDefinition
+from cratepy.model.schema import ColumnDefinition, Keys
+from cratepy.model.search import part_path
 
 
 def find_column_conflict(
@@ -41,6 +49,50 @@ def find_column_conflict(
         elif current.name != column.name and (column.name in written or column.name in defaulted):
             return column_conflict(column.name, "was renamed")
     return None
+
+
+def find_cut_fractions(
+    items: Collection[Item], columns: Mapping[int, pa.Array], layout: TableLayout, errors: dict[int, CrateError]
+) -> None:
+    """Add errors for the rows in which the items would read a fraction from what they take for an integer.
+
+    The column or key was widened after the statement had been compiled. ``columns`` are by id; those of ``excluded`` are negative.
+    """
+    for column_id, planned in columns_of(items).items():
+        current, array = layout.by_oid.get(abs(column_id)), columns.get(column_id)
+        if current is None or array is None or not (current.is_guessed or current.guessed_keys):
+            continue
+        widened = find_widened(planned.type, current.type)
+        if not widened:
+            continue
+        named = {part.value for item in items for part in subexpressions(item.expression) if _is_text(part)}
+        for keys in (keys for keys in widened if not keys or keys[-1] in named):
+            for row, value in enumerate(from_arrow(array, current.type)):
+                if _has_fraction(value, keys):
+                    errors.setdefault(row, column_conflict(part_path(current.name, *keys), "changed its type"))
+
+
+def restart_if_widened(error: CrateError, planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> None:
+    """Have a statement that has failed and written nothing compiled again, if a widening may be the reason."""
+    if isinstance(error, VersionConflict) and has_widened(planned, layout):
+        raise StaleRouting(error.message) from error
+
+
+def has_widened(planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> bool:
+    """Tell whether one of the planned columns, or a key of one, has been widened since."""
+    return any(find_widened(old.type, layout.by_oid.get(old.oid, old).type) for old in planned)
+
+
+def _is_text(expression: Expression) -> TypeGuard[Literal]:
+    return isinstance(expression, Literal) and type(expression.value) is str
+
+
+def _has_fraction(value: Any, keys: Keys) -> bool:
+    if isinstance(value, list):
+        return any(_has_fraction(item, keys) for item in value)
+    if keys:
+        return isinstance(value, dict) and _has_fraction(value.get(keys[0]), keys[1:])
+    return isinstance(value, float) and not value.is_integer()
 
 
 def column_conflict(name: str, change: str) -> VersionConflict:

@@ -19,7 +19,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DuplicateKey
+from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, ShardUnavailable, StaleRouting
 from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
@@ -33,6 +33,7 @@ from cratepy.execution.writes.block_writer import (
     first_error,
 )
 from cratepy.execution.writes.bulk_rows import bulk_columns
+from cratepy.execution.writes.column_changes import restart_if_widened
 from cratepy.execution.writes.growth import definition_of
 from cratepy.execution.writes.guesses import raw_targets, target_values
 from cratepy.execution.writes.in_order import leave_out_after_failure
@@ -91,7 +92,7 @@ class Inserter:
         """
         if plan.rows is None or len(plan.rows) != 1 or not is_open(AccessPath.SINGLE_WRITES, context.settings):
             return None
-        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+        layout = self._layout(plan)
         insert = self._singles.of(plan, layout)
         row = None if insert is None else insert.row(context, self._blocks.ids.take)
         if insert is None or row is None:
@@ -103,21 +104,26 @@ class Inserter:
         return self._router.begin_row(layout.definition, place, "insert", *row, outcome_of)
 
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
-        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
-        columns, count = await computed(context, _values, plan, layout, context)
+        columns, count = await computed(context, _values, plan, self._layout(plan), context)
         program = insert_program(plan)
         # Parameters come as the client sent them.
         block, begun = await self._blocks.build_and_begin(
             program, lambda _: columns, count, context, is_raw=plan.rows is not None
         )
         if block.errors:
+            restart_if_widened(first_error(block.errors), plan.table_columns, block.layout)
             raise first_error(block.errors)
         outcome = await self._blocks.write(program, block, context, wants_rows=bool(plan.returning), begun=begun)
         if outcome.errors:
+            if not outcome.written:
+                restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
             raise _told(first_error(outcome.errors), written=outcome.written, count=count)
         if plan.returning:
             return await computed(context, self._returning, plan, outcome.pieces, outcome.layout, context)
         return Result(rowcount=outcome.written)
+
+    def _layout(self, plan: InsertPlan) -> TableLayout:
+        return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
 
     def _returning(
         self, plan: InsertPlan, pieces: Sequence[WrittenRows], layout: TableLayout, context: StatementContext
@@ -182,10 +188,12 @@ class Inserter:
         if arrays is None or not await write_elements(arrays):
             await write_batches()
         if failures:
+            if not written and not any(isinstance(error, OutcomeUnknown) for error in failures):
+                restart_if_widened(failures[0], plan.table_columns, self._layout(plan))
             raise _told(failures[0], written=written, count=None)
         if not plan.returning:
             return Result(rowcount=written)
-        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+        layout = self._layout(plan)
         return await computed(context, self._returning, plan, pieces, layout, context)
 
     # --- bulk --------------------------------------------------------------------------------------------------------
@@ -235,7 +243,7 @@ class Inserter:
         refused: dict[int, CrateError],
     ) -> list[TargetValues]:
         """The target columns; the first value that cannot be converted is an error, or one of its row."""
-        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+        layout = self._layout(plan)
         columns, errors = bulk_columns(plan, layout, parameter_rows, self._engine, context)
         if errors and not keeps_errors:
             raise first_error(errors)
@@ -312,10 +320,17 @@ async def one_by_one(
     stops_at_error: bool = False,
 ) -> list[BulkItem]:
     """Statements that cannot be gathered: in order, each with its own outcome; or only until the first error."""
-    items = []
+    items: list[BulkItem] = []
     for parameters in parameter_rows:
         try:
             result = await execute(plan, context.with_parameters(parameters))
+        except StaleRouting as stale:
+            if not items:
+                raise
+            # Repeating the request would run its earlier items again.
+            items.append(BulkItem(0, ShardUnavailable(str(stale))))
+            if stops_at_error:
+                break
         except CrateError as error:
             items.append(BulkItem(0, error))
             if stops_at_error:

@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.engine.constants import constant_values
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.column_changes import find_column_conflict
+from cratepy.execution.writes.column_changes import find_column_conflict, find_cut_fractions, has_widened
 from cratepy.execution.writes.guesses import keep_by_row
 from cratepy.execution.writes.identity import TakeIds, id_by_row, is_placed_by_row, place_by_row, set_ids
 from cratepy.execution.writes.layout import TableLayout
@@ -43,7 +43,6 @@ from cratepy.functions.evaluate import value_of
 from cratepy.functions.exact_values import raw_value
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.expressions import Expression, Literal, Parameter
-from cratepy.model.guesses import find_widened
 from cratepy.model.names import RelationName
 from cratepy.model.plan import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.relations import Item
@@ -80,6 +79,7 @@ class Changes:
     condition: Item | None = None
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()
+    returning: tuple[Item, ...] = ()
 
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
         """Return an error if a column that the changes use has been dropped or renamed."""
@@ -90,7 +90,9 @@ class Changes:
 
 def update_changes(plan: UpdatePlan) -> Changes:
     """Return what an UPDATE does to a row."""
-    return Changes(plan.assignments, plan.generated, plan.checks, table_columns=plan.table_columns)
+    return Changes(
+        plan.assignments, plan.generated, plan.checks, table_columns=plan.table_columns, returning=plan.returning
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,6 +113,7 @@ class WriteProgram:
     numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()
+    returning: tuple[Item, ...] = ()
 
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
         """Return an error if a column that the insert writes has been dropped or renamed."""
@@ -129,6 +132,7 @@ class WriteProgram:
         check_columns(block)
         shown = [column for column in map(block.layout.find, self.targets) if column is not None]
         run_checks(block, self.checks, engine, context, shown=shown)
+        find_cut_fractions(self.returning, block.columns, block.layout, block.errors)
         set_ids(block, take_ids)
 
 
@@ -146,11 +150,14 @@ def insert_program(
         checks=plan.checks,
         conflict=None
         if conflict is None
-        else Changes(conflict.assignments, plan.generated, plan.checks, conflict.condition, plan.table_columns),
+        else Changes(
+            conflict.assignments, plan.generated, plan.checks, conflict.condition, plan.table_columns, plan.returning
+        ),
         overwrites=overwrites,
         new_columns=plan.new_columns,
         numbered=plan.numbered,
         table_columns=plan.table_columns,
+        returning=plan.returning,
     )
 
 
@@ -313,7 +320,7 @@ def row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
     """The changes for one row of this version of the table; None if they need columns."""
     if not is_placed_by_row(layout) or layout.has_costly_analyzers or changes.find_conflict(layout) is not None:
         return None
-    if any(find_widened(old.type, layout.by_oid.get(old.oid, old).type) for old in changes.table_columns):
+    if has_widened(changes.table_columns, layout):
         return None
     fits = {column.name: keep_by_row(column) for column in layout.columns}
     # Columns of the proposed row have the negative ids.

@@ -24,6 +24,7 @@ GET: Final = "shard/get"
 COUNT: Final = "shard/count"
 REFRESH: Final = "shard/refresh"
 OPTIMIZE: Final = "shard/optimize"
+LARGE_INTEGERS: Final = "shard/large_integers"
 
 
 class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
@@ -99,6 +100,13 @@ class OptimizeShards(msgspec.Struct, frozen=True, kw_only=True):
     max_num_segments: int | None = None
     only_expunge_deletes: bool = False
     flush: bool = True
+
+
+class LargeIntegers(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks which of the sources hold an integer beyond 2**53 in a node's shards of a table. The reply names those."""
+
+    table_uuid: str
+    sources: list[str]
 
 
 class Counted(msgspec.Struct, frozen=True, kw_only=True):

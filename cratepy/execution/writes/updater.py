@@ -32,7 +32,7 @@ from cratepy.execution.access.row_reader import Row, RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.assignments import changed_rows
 from cratepy.execution.writes.column_changes import column_conflict
-from cratepy.execution.writes.growth import definition_of, grow, has_older_nodes
+from cratepy.execution.writes.growth import SchemaGrowth, definition_of, has_older_nodes
 from cratepy.execution.writes.layout import Layouts, TableLayout
 from cratepy.execution.writes.parts import RowWrites
 from cratepy.execution.writes.program import Changes
@@ -117,13 +117,21 @@ class Updater:
     """Changes rows, whatever other writers do meanwhile."""
 
     def __init__(
-        self, *, cluster: ClusterService, engine: Engine, router: WriteRouter, reader: RowReader, layouts: Layouts
+        self,
+        *,
+        cluster: ClusterService,
+        engine: Engine,
+        router: WriteRouter,
+        reader: RowReader,
+        layouts: Layouts,
+        growth: SchemaGrowth,
     ) -> None:
         self._cluster = cluster
         self._engine = engine
         self._router = router
         self._reader = reader
         self._layouts = layouts
+        self._growth = growth
 
     async def update(
         self,
@@ -176,7 +184,7 @@ class Updater:
                     None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
                 )
                 if grown:
-                    await grow(self._cluster, layout.definition, grown, block.large_integers)
+                    await self._growth.grow(layout.definition, grown, block.large_integers)
                     pending = now + pending
                     stuck_rounds = _counted(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
                     continue

@@ -46,15 +46,18 @@ from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.begun import BegunWrite
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.changes import Changer
+from cratepy.execution.writes.growth import SchemaGrowth
 from cratepy.execution.writes.inserts import Inserter, RunQuery
 from cratepy.execution.writes.layout import Layouts
 from cratepy.execution.writes.primary import PrimaryWriter
 from cratepy.execution.writes.remote import RemoteWrites
 from cratepy.execution.writes.requests import (
+    LARGE_INTEGERS,
     OPTIMIZE,
     REFRESH,
     WRITE,
     Counted,
+    LargeIntegers,
     OptimizeShards,
     ShardsOf,
     ShardWrite,
@@ -114,7 +117,10 @@ class WriteService:
         self._primary = PrimaryWriter(store=store, durability=self._durability)
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
-        updater = Updater(cluster=cluster, engine=engine, router=router, reader=reader, layouts=layouts)
+        self._growth = SchemaGrowth(cluster=cluster, store=store, transport=self._transport)
+        updater = Updater(
+            cluster=cluster, engine=engine, router=router, reader=reader, layouts=layouts, growth=self._growth
+        )
         blocks = BlockWriter(
             cluster=cluster,
             engine=engine,
@@ -122,6 +128,7 @@ class WriteService:
             router=router,
             updater=updater,
             layouts=layouts,
+            growth=self._growth,
             sequences=sequences,
         )
         key_reads = KeyReads(cluster=cluster, store=store, engine=engine, workers=Workers())
@@ -156,6 +163,7 @@ class WriteService:
         self._transport.register(WRITE, ShardWrite, lambda _, request: self._remote.write(request))
         self._transport.register(REFRESH, ShardsOf, self._on_refresh)
         self._transport.register(OPTIMIZE, OptimizeShards, self._on_optimize)
+        self._transport.register(LARGE_INTEGERS, LargeIntegers, self._growth.on_large_integers)
 
     # --- statements --------------------------------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ import orjson
 
 from cratepy import limits
 from cratepy.errors import RequestError, SQLParseError
+from cratepy.functions.exact_values import has_large_integer
 from cratepy.functions.result_sizes import nested_too_deeply, reserve_for_parsing
 from cratepy.model.types import (
     BIGINT,
@@ -157,6 +158,8 @@ def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
         return INTEGER if smallest == largest == INTEGER else common_type(smallest, largest)
     if kinds == {bool}:
         return BOOLEAN
+    if kinds == {int, float} and has_large_integer(list(values)):
+        return NUMERIC  # A double would round the integer.
     if kinds in ({float}, {int, float}):
         return DOUBLE
     if Decimal in kinds and kinds <= {int, float, Decimal}:

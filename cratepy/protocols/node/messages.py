@@ -21,6 +21,7 @@ _REQUEST_HEAD: Final = struct.Struct(">IB")
 #: What a node understands beyond the protocol's version, so that nodes of two versions can be in one cluster: 2 reads single rows
 #: as plain values (``shard/write`` with a schema), 3 runs plans with ``has_current_nodes``.
 #: 4 applies the command ``CopiesFound`` as master. It also runs plans with bound operands.
+#: It also widens guessed types, and answers ``shard/large_integers``.
 MESSAGES: Final = 4
 
 

@@ -75,6 +75,7 @@ def analyze(
     return Analysis(
         statement=statement,
         parameter_types=tuple(types),
+        raw_parameters=frozenset(i for i in context.guessed_parameters if context.parameter_uses.get(i) == 1),
         tag=tag,
         is_cacheable=context.is_cacheable,
         reads_catalog=context.reads_catalog,

@@ -54,6 +54,9 @@ class Context:
         self.stores_rows = False
         #: The ids of the columns of files whose types were inferred, and not given in ``types``.
         self.guessed_ids: set[int] = set()
+        #: The parameters that are the value of a column or key with a guessed type, and how often each one is named.
+        self.guessed_parameters: set[int] = set()
+        self.parameter_uses: dict[int, int] = {}
         self.notices: list[str] = []
         #: The names of a WITH that stands before an INSERT, UPDATE or DELETE.
         self.with_names: dict[str, WithBinding] = {}
@@ -94,6 +97,7 @@ class Context:
         """The parameter with the type known now."""
         while len(self.parameter_types) <= index:
             self.parameter_types.append(None)
+        self.parameter_uses[index] = self.parameter_uses.get(index, 0) + 1
         known = self.parameter_types[index]
         if known is None:
             self._untyped += 1

@@ -166,6 +166,7 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     statement: AnalyzedStatement
     parameter_types: tuple[DataType, ...]
     tag: str
+    raw_parameters: frozenset[int] = frozenset()
     is_cacheable: bool = True
     reads_catalog: bool = False
     calls_user_functions: bool = False

@@ -21,7 +21,7 @@ from cratepy.model.expressions import Column
 from cratepy.model.guesses import as_guessed
 from cratepy.model.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.plan import CommandPlan, InsertPlan
-from cratepy.model.relations import Project, Relation, children, output_columns
+from cratepy.model.relations import ExternalScan, Project, Relation, Scan, children, output_columns
 from cratepy.model.routing import routing_shards_of
 from cratepy.model.schema import (
     SYSTEM_COLUMNS,
@@ -397,13 +397,21 @@ def checked_shards(value: object) -> int:
 # --- CREATE TABLE AS -------------------------------------------------------------------------------------------------
 
 
-def _find_guessed_ids(context: Context, relation: Relation) -> set[int]:
-    """Return the ids under which the relation passes on columns of files whose types were inferred."""
-    found = context.guessed_ids.union(*(_find_guessed_ids(context, child) for child in children(relation)))
-    if isinstance(relation, Project):
-        found |= {
-            item.id for item in relation.items if isinstance(item.expression, Column) and item.expression.id in found
-        }
+def _find_guessed(context: Context, relation: Relation) -> dict[int, ColumnDefinition]:
+    """Return the columns of files and tables with guessed types that the relation passes on, by their ids there."""
+    found: dict[int, ColumnDefinition] = {}
+    for child in children(relation):
+        found |= _find_guessed(context, child)
+    match relation:
+        case Project(items=items):
+            passed = ((item.id, item.expression.id) for item in items if isinstance(item.expression, Column))
+            found |= {new_id: found[old_id] for new_id, old_id in passed if old_id in found}
+        case Scan(table_uuid=uuid, columns=columns) if uuid in context.catalog.state.tables:
+            known = {f"c{column.oid}": column for column in context.catalog.state.tables[uuid].definition.columns}
+            found |= {column.id: known[column.source] for column in columns if column.source in known}
+        case ExternalScan(columns=columns):
+            inferred = (column for column in columns if column.id in context.guessed_ids)
+            found |= {one.id: as_guessed(ColumnDefinition(oid=0, name=one.name, type=one.type)) for one in inferred}
     return found
 
 
@@ -414,7 +422,7 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
     if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     result = analyze_query(context, query, parent=None, with_names={})
-    guessed = _find_guessed_ids(context, result.relation)
+    guessed = _find_guessed(context, result.relation)
     columns: list[ColumnDefinition] = []
     for oid, column in enumerate(result.columns, 1):
         if any(known.name == column.name for known in columns):
@@ -424,7 +432,9 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
         kind = numeric(38, 18) if is_open_numeric else column.type
         check_storable(kind)
         defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
-        columns.append(as_guessed(defined) if column.id in guessed else defined)
+        if (source := guessed.get(column.id)) is not None:
+            defined = msgspec.structs.replace(defined, is_guessed=source.is_guessed, guessed_keys=source.guessed_keys)
+        columns.append(defined)
     definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=tuple(columns))
     definition = _with_layout(context, definition, node, {})
     plan = InsertPlan(

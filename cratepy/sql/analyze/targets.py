@@ -5,6 +5,10 @@ In the expressions of a write a table column's id is its oid and a system column
 
 from __future__ import annotations
 
+from typing import Any, Final
+
+import msgspec
+
 from cratepy.errors import (
     ColumnUnknown,
     ColumnValidation,
@@ -13,6 +17,7 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
+from cratepy.functions.exact_values import ValueChanged, keep_value, raw_value
 from cratepy.model.expressions import Expression, Literal, Parameter
 from cratepy.model.guesses import declared_type, is_guessed_at
 from cratepy.model.names import check_column_name
@@ -22,11 +27,14 @@ from cratepy.model.types import (
     BIGINT,
     DOUBLE,
     LONG_INTEGER,
+    OBJECT,
     TEXT,
     UNDEFINED,
     DataType,
+    Field,
     array_of,
     common_type,
+    decimal_digits,
     innermost,
     is_open,
 )
@@ -38,6 +46,9 @@ from cratepy.sql.analyze.scope import Scope, TableSource
 from cratepy.sql.analyze.storable import check_storable
 from cratepy.sql.analyze.typing import cast_to, exact_number, settled
 from cratepy.sql.parse import tree
+
+#: Every decimal of so many digits comes back unchanged from a double.
+_DOUBLE_DIGITS: Final = 15
 
 
 def highest_oid(table: TableDefinition) -> int:
@@ -110,22 +121,66 @@ def without_cast(context: Context, expression: Expression, guessed: DataType) ->
 
     A parameter without a type is described to the client as one of the guessed type.
     """
-    if isinstance(expression, Parameter) and expression.type.kind == "undefined":
-        return cast_to(context, expression, guessed)
+    if isinstance(expression, Parameter):
+        context.guessed_parameters.add(expression.index)
+        return cast_to(context, expression, guessed) if expression.type.kind == "undefined" else expression
     if isinstance(expression, Literal) and expression.written is not None and guessed.kind == "numeric":
         return exact_number(expression)
-    return settled(expression)
+    return _with_numbers(settled(expression), UNDEFINED)
 
 
 def cast_declared(
     context: Context, expression: Expression, column: ColumnDefinition, kind: DataType, keys: Keys = ()
 ) -> Expression:
     """Cast the expression to ``kind``, the type at ``keys`` of the column, but leave guessed keys as they are."""
-    return (
-        expression
-        if expression.type == kind and not isinstance(expression, Parameter)
-        else cast_to(context, expression, declared_type(column, kind, keys))
-    )
+    if expression.type == kind and not isinstance(expression, Parameter | Literal):
+        return expression
+    declared = declared_type(column, kind, keys)
+    if isinstance(expression, Literal):
+        return cast_to(context, _with_numbers(expression, declared), declared)
+    return cast_to(context, expression, _with_short_numerics(declared, kind, expression.type))
+
+
+def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -> DataType:
+    """Return the declared type with those guessed numbers of ``kind`` for which the source has a short numeric.
+
+    In an object a numeric is a string, which a guessed number refuses. A double holds up to 15 digits unchanged.
+    """
+    if declared.element is not None and kind.element is not None and source.element is not None:
+        return array_of(_with_short_numerics(declared.element, kind.element, source.element))
+    types = {field.name: field.type for field in declared.fields}
+    for field in source.fields:
+        known, digits = kind.field(field.name), decimal_digits(field.type)
+        if known is not None and known.kind == field.type.kind == "object":
+            inner = _with_short_numerics(types.get(field.name, OBJECT), known, field.type)
+            types |= {field.name: inner} if inner.fields else {}
+        elif known in (BIGINT, DOUBLE) and field.type.kind == "numeric" and digits and digits[0] <= _DOUBLE_DIGITS:
+            types.setdefault(field.name, DOUBLE)
+    return msgspec.structs.replace(declared, fields=tuple(Field(name, one) for name, one in types.items()))
+
+
+def _with_numbers(expression: Expression, declared: DataType) -> Expression:
+    """Return a constant object with the numerics of its undeclared keys, which SQL holds as strings, as numbers."""
+    if not isinstance(expression, Literal) or not innermost(expression.type).fields:
+        return expression
+    return msgspec.structs.replace(expression, value=_as_numbers(expression.value, expression.type, declared))
+
+
+def _as_numbers(value: Any, kind: DataType, declared: DataType) -> Any:
+    if isinstance(value, list) and kind.element is not None:
+        return [_as_numbers(item, kind.element, declared.element or UNDEFINED) for item in value]
+    if isinstance(value, dict) and declared.policy != "ignored":
+        return {
+            key: _as_numbers(part, kind.field(key) or UNDEFINED, declared.field(key) or UNDEFINED)
+            for key, part in value.items()
+        }
+    if kind.kind != "numeric" or declared.kind != "undefined":
+        return value
+    number = raw_value(value, kind)
+    try:
+        return number if type(number) is int else keep_value(number, DOUBLE)
+    except ValueChanged:
+        return value  # The string keeps all digits.
 
 
 def _keys_of(target: tree.Node) -> Keys:
@@ -160,7 +215,7 @@ def assignment(
         return Item(context.next_id(), name, without_cast(context, expression, kind))
     if is_open(kind):
         # A new part or column: its type is the expression's, or told by its values.
-        wanted = dynamic_type(expression.type)
+        wanted, expression = dynamic_type(expression.type), _with_numbers(expression, UNDEFINED)
         return Item(context.next_id(), name, cast_to(context, expression, wanted))
     try:
         cast = (

@@ -1,0 +1,252 @@
+"""A guessed type never changes a value: whatever way a value comes in, it comes back equal or its row is refused."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import psycopg
+import pytest
+from psycopg import pq
+
+from cratepy.model.sql_text import quote_literal
+from demo.processes import Cluster, Node, SqlError
+from tests.processes.test_copies import wait_until_green
+
+NUMBERS: Final = (0, 7, -3, 20.0, 99.25, -0.5, 1e-7, 1e300, 2**31, 2**53, 2**53 + 1, -(2**63), 2**70)
+OTHERS: Final = (True, False, "01067", "17", "+49", "word", "1.50", "true", "2026-01-02", "2026-01-02T17:30:00+05:00")
+ROUNDS: Final = 30
+
+#: An id and the value of the column that a round writes.
+Rows = list[tuple[int, Any]]
+
+
+@dataclass(frozen=True)
+class Target:
+    """Where the ways in write: a column of a table, through one node."""
+
+    node: Node
+    connection: psycopg.Connection[Any]
+    directory: Path
+    table: str
+    column: str
+
+    @property
+    def insert(self) -> str:
+        return f"INSERT INTO {self.table} (id, {self.column})"
+
+    def attempt(self, sql: str, **more: Any) -> None:
+        """Run a statement that may refuse its values, and nothing else."""
+        try:
+            self.node.sql(sql, **more)
+        except SqlError as error:
+            if "Cannot cast" not in str(error):
+                raise
+
+
+def literal(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{key} = {literal(part)}" for key, part in value.items()) + "}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(literal, value))}]"
+    return quote_literal(value) if isinstance(value, str) else json.dumps(value)
+
+
+def cell(value: Any) -> str:
+    """Return the value as a text format writes it."""
+    return value if isinstance(value, str) else json.dumps(value)
+
+
+def by_literals(to: Target, rows: Rows) -> None:
+    to.attempt(f"{to.insert} VALUES {', '.join(f'({key}, {literal(value)})' for key, value in rows)}")
+
+
+def by_queries(to: Target, rows: Rows) -> None:
+    for key, value in rows:
+        to.attempt(f"{to.insert} SELECT {key}, {literal(value)}")
+
+
+def by_arguments(to: Target, rows: Rows) -> None:
+    for row in rows:
+        to.attempt(f"{to.insert} VALUES (?, ?)", args=list(row))
+
+
+def by_bulk(to: Target, rows: Rows) -> None:
+    to.attempt(f"{to.insert} VALUES (?, ?)", bulk_args=[list(row) for row in rows])
+
+
+def by_unnest(to: Target, rows: Rows) -> None:
+    rows = [row for row in rows if not isinstance(row[1], list)]
+    # All elements of an array have one type in SQL.
+    for kinds in ((int, float), (str,), (bool,), (dict,)):
+        if some := [row for row in rows if type(row[1]) in kinds]:
+            to.attempt(f"{to.insert} SELECT * FROM unnest(?, ?)", args=[list(part) for part in zip(*some, strict=True)])
+
+
+def add_empty_rows(to: Target, rows: Rows) -> None:
+    to.node.sql(f"INSERT INTO {to.table} (id) VALUES (?)", bulk_args=[[key] for key, _ in rows])
+
+
+def by_updates(to: Target, rows: Rows) -> None:
+    add_empty_rows(to, rows)
+    for key, value in rows:
+        to.attempt(f"UPDATE {to.table} SET {to.column} = {literal(value)} WHERE id = {key}")
+
+
+def by_bulk_update(to: Target, rows: Rows) -> None:
+    add_empty_rows(to, rows)
+    to.attempt(f"UPDATE {to.table} SET {to.column} = ? WHERE id = ?", bulk_args=[[value, key] for key, value in rows])
+
+
+def by_upserts(to: Target, rows: Rows) -> None:
+    add_empty_rows(to, rows)
+    change = f"ON CONFLICT (id) DO UPDATE SET {to.column} = excluded.{to.column}"
+    to.attempt(f"{to.insert} VALUES (?, ?) {change}", bulk_args=[list(row) for row in rows])
+
+
+def by_text_parameters(to: Target, rows: Rows) -> None:
+    for key, value in rows:
+        values = [str(key).encode(), cell(value).encode()]
+        result = to.connection.pgconn.exec_params(f"{to.insert} VALUES ($1, $2)".encode(), values)
+        assert result.status == pq.ExecStatus.COMMAND_OK or b"Cannot cast" in result.error_message
+
+
+def by_copy_from_stdin(to: Target, rows: Rows) -> None:
+    try:
+        with to.connection.cursor().copy(f"COPY {to.table} (id, {to.column}) FROM STDIN") as copy:
+            copy.write("".join(f"{key}\t{cell(value)}\n" for key, value in rows))
+    except psycopg.Error as error:
+        if "Cannot cast" not in str(error):
+            raise
+
+
+Way = Callable[[Target, Rows], None]
+WAYS: Final[tuple[Way, ...]] = (
+    by_literals, by_queries, by_arguments, by_bulk, by_unnest, by_updates, by_bulk_update, by_upserts,
+)  # fmt: skip
+#: These carry no types, so they are tried on columns of scalars that exist already.
+TEXT_WAYS: Final[tuple[Way, ...]] = (by_text_parameters, by_copy_from_stdin)
+#: Each puts a value into a column of another shape.
+SHAPES: Final[tuple[Callable[[Any], Any], ...]] = (
+    lambda value: value,
+    lambda value: [value],
+    lambda value: {"k": value},
+    lambda value: {"a": [{"b": {"k": [value]}}]},
+)
+
+
+def is_same(sent: Any, stored: Any) -> bool:
+    """Tell whether two JSON values are equal. Numbers are compared exactly, and true is not 1."""
+    if isinstance(sent, dict):
+        return (
+            isinstance(stored, dict) and sent.keys() == stored.keys() and is_same([*sent.values()], [*stored.values()])
+        )
+    if isinstance(sent, list):
+        return isinstance(stored, list) and len(sent) == len(stored) and all(map(is_same, sent, stored))
+    return isinstance(sent, bool) == isinstance(stored, bool) and bool(sent == stored)
+
+
+def readings_of(text: str) -> list[Any]:
+    """Return what a cell of a text format may be stored as: itself, or the JSON value that it spells."""
+    try:
+        return [text, json.loads(text)]
+    except ValueError:
+        return [text]
+
+
+@pytest.fixture
+def connection(cluster: Cluster) -> Iterator[psycopg.Connection[Any]]:
+    with psycopg.connect(cluster.nodes[1].dsn, autocommit=True) as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("seed", [1])
+def test_each_value_comes_back_equal_or_is_refused(
+    cluster: Cluster, connection: psycopg.Connection[Any], tmp_path: Path, seed: int
+) -> None:
+    chance, node, table = random.Random(seed), cluster.nodes[1], f"guessed_{seed}"
+    node.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY) CLUSTERED INTO 2 SHARDS WITH (column_policy = 'dynamic')")
+    keys, stored_by, refused = iter(range(10**6)), set[Way](), 0
+    for number in range(ROUNDS):
+        to, shape = Target(node, connection, tmp_path, table, f"v{number}"), SHAPES[number % len(SHAPES)]
+        pool = chance.choice((NUMBERS, NUMBERS, NUMBERS + OTHERS))
+        first = next(keys), shape(chance.choice((7, 7, 7, 0.5, "word", True)))
+        by_arguments(to, [first])
+        sent: dict[int, tuple[Way, list[Any]]] = {first[0]: (by_arguments, [first[1]])}
+        for way in chance.sample(WAYS, 3) + list(TEXT_WAYS if shape is SHAPES[0] else ()):
+            rows = [(next(keys), shape(chance.choice(pool))) for _ in range(chance.randint(1, 3))]
+            way(to, rows)
+            sent |= {key: (way, readings_of(cell(value)) if way in TEXT_WAYS else [value]) for key, value in rows}
+            if chance.random() < 0.3:
+                node.sql(f"REFRESH TABLE {table}")
+        node.sql(f"REFRESH TABLE {table}")
+        stored = dict(node.sql(f"SELECT id, {to.column} FROM {table} WHERE {to.column} IS NOT NULL")["rows"])
+        for key, value in stored.items():
+            way, allowed = sent[key]
+            assert any(is_same(one, value) for one in allowed), (way.__name__, allowed, value, first)
+            stored_by.add(way)
+        if shape is SHAPES[2]:
+            leaves = node.sql(f"SELECT id, {to.column}['k'] FROM {table} WHERE {to.column} IS NOT NULL")["rows"]
+            assert all(is_same(stored[key]["k"], leaf) for key, leaf in leaves), (stored, leaves)
+        refused += len(sent) - len(stored)
+    assert stored_by == {*WAYS, *TEXT_WAYS}
+    assert refused > 0
+    node.sql(f"DROP TABLE {table}")
+
+
+def test_writers_on_all_nodes_race_with_a_widening_and_every_copy_has_their_values(cluster: Cluster) -> None:
+    """One node sends small integers, one a fraction, and one an integer that no double holds: one of the last two loses."""
+    first = cluster.nodes[0]
+    first.sql("CREATE TABLE guessed_race (id INT, o OBJECT) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 2)")
+    wait_until_green(first)
+    names = [f"k{number}" for number in range(8)]
+    first.sql("INSERT INTO guessed_race VALUES (0, ?)", args=[dict.fromkeys(names, 1)])
+
+    def write(node: Node, name: str, value: float) -> bool:
+        try:
+            node.sql("INSERT INTO guessed_race VALUES (1, ?)", args=[{name: value}])
+        except SqlError as error:
+            if "was guessed" not in str(error):
+                raise
+            return False
+        return True
+
+    values, expected = (2, 0.5, 2**53 + 1), {}
+    with ThreadPoolExecutor(3) as threads:
+        for name in names:
+            written = list(threads.map(write, cluster.nodes, [name] * 3, values))
+            assert written in ([True, True, False], [True, False, True])
+            expected[name] = sorted(
+                [1, *(value for value, is_written in zip(values, written, strict=True) if is_written)]
+            )
+    first.sql("REFRESH TABLE guessed_race")
+    for node in cluster.nodes:
+        for name in names:
+            found = node.sql(f"SELECT o['{name}'] FROM guessed_race WHERE o['{name}'] > 0 ORDER BY 1")["rows"]
+            assert [value for (value,) in found] == expected[name]
+    first.sql("DROP TABLE guessed_race")
+
+
+def test_a_prepared_statement_still_takes_binary_integers_after_its_column_was_widened(
+    cluster: Cluster, connection: psycopg.Connection[Any]
+) -> None:
+    node, raw = cluster.nodes[1], connection.pgconn
+    node.sql(
+        "CREATE TABLE guessed_prepared (id INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')"
+    )
+    node.sql("INSERT INTO guessed_prepared (id, n) VALUES (1, 1)")
+    raw.prepare(b"add", b"INSERT INTO guessed_prepared (id, n) VALUES (3, $1)")
+    raw.prepare(b"find", b"SELECT id FROM guessed_prepared WHERE n = $1")
+    connection.execute("PREPARE add_too AS INSERT INTO guessed_prepared (id, n) VALUES (2, $1)")
+    connection.execute("EXECUTE add_too (0.5)")
+    five = [(5).to_bytes(8, "big")]
+    assert raw.exec_prepared(b"add", five, [1]).status == pq.ExecStatus.COMMAND_OK
+    node.sql("REFRESH TABLE guessed_prepared")
+    assert node.sql("SELECT n FROM guessed_prepared ORDER BY id")["rows"] == [[1], [0.5], [5]]
+    assert raw.exec_prepared(b"find", five, [1]).get_value(0, 0) == b"3"
+    node.sql("DROP TABLE guessed_prepared")
