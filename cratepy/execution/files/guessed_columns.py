@@ -169,7 +169,7 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
     if data_type.element is not None and kinds == {list}:
         return _holds_all(list(chain.from_iterable(filter(None, values))), data_type.element)
     if data_type.kind == "object" and kinds == {dict}:
-        parts = group_by_key(filter(None, values)) if data_type.fields else {}
+        parts = group_by_key(list(filter(None, values))) if data_type.fields else {}
         return all(_holds_all(parts.get(field.name, []), field.type) for field in data_type.fields)
     return kinds == {str} and (data_type.is_timestamp or data_type.kind == "date")
 

@@ -244,16 +244,18 @@ def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[t
 
 def _objects_of(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
     """The objects of a line: one, or those of a list that begins or ends here or further up or down."""
-    text = line.strip()
-    if text in (b"", b"[", b"]", b"],"):
-        return []
     try:
         found = _decode(line, decoder)
     except msgspec.DecodeError:
+        text = line.strip()
+        if text in (b"", b"[", b"]", b"],"):
+            return []
         inner = text.removeprefix(b"[").removesuffix(b",").removesuffix(b"]").strip()
         if inner == text or not inner.startswith(b"{"):
             raise
         return [_decode(inner, decoder)]
+    if type(found) is dict:
+        return [found]
     is_list = isinstance(found, list) and found and all(isinstance(item, dict) for item in found)
     return found if is_list else [found]
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
 
@@ -37,8 +38,12 @@ _ANY_OBJECT: Final = object_of((), "ignored")
 _LARGE_BIGINT: Final = DataType("bigint", policy="large")
 
 
-def group_by_key(objects: Iterable[dict[str, Any]]) -> dict[str, list[Any]]:
+def group_by_key(objects: Sequence[dict[str, Any]]) -> dict[str, list[Any]]:
     """Return the values of each key, without NULLs."""
+    if len(set(map(len, objects))) == 1:
+        # Most files have the same keys in every object.
+        with contextlib.suppress(KeyError):
+            return {key: [value for one in objects if (value := one[key]) is not None] for key in objects[0]}
     found: dict[str, list[Any]] = defaultdict(list)
     for one in objects:
         for key, value in one.items():

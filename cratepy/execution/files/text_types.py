@@ -40,6 +40,9 @@ _FINER_THAN_MS: Final = r":\d\d[.,]\d{3}0*[1-9]"
 _CHOICES: Final = {"decimal_separator": (",", "."), "date_order": ("dmy", "mdy", "ymd")}
 #: Values that are tried first, so that a reading that does not fit costs little.
 _FIRST_VALUES: Final = 16
+#: Removing duplicates costs more than it saves if this share of so many values is distinct.
+_PROBED_VALUES: Final = 2048
+_DISTINCT_SHARE: Final = 0.98
 
 
 class Reading(NamedTuple):
@@ -88,9 +91,11 @@ class TextColumn:
     def look_at(self, texts: pa.Array) -> None:
         if not self._readings:
             return
-        values = pc.unique(texts).drop_null()
+        probe = texts[:_PROBED_VALUES]
+        are_distinct = len(pc.unique(probe)) > _DISTINCT_SHARE * len(probe)
+        values = (texts if are_distinct else pc.unique(texts)).drop_null()
         is_missing = pc.is_in(pc.ascii_lower(pc.utf8_trim_whitespace(values)), pa.array(_MISSING, pa.string()))
-        self.missing_words.update(values.filter(is_missing).to_pylist())
+        self.missing_words.update(pc.unique(values.filter(is_missing)).to_pylist())
         values = values.filter(pc.invert(is_missing))
         if len(values):
             self.example = self.example or values[0].as_py()
@@ -216,7 +221,7 @@ def _respell(reading: Reading, values: pa.Array, odd: pa.Array) -> pa.Array | No
         odd = pa.concat_arrays([odd, values.filter(pc.match_substring(values, "."))])
     if not len(odd):
         return values
-    texts = [narrowed(text).strip() for text in odd.to_pylist()]
+    texts = [narrowed(text).strip() for text in pc.unique(odd).to_pylist()]
     if reading.type.is_numeric:
         texts = list(map(number_speller(texts, reading.choice, is_whole=False), texts))
     elif reading.type != BOOLEAN:
