@@ -268,6 +268,7 @@ class HttpConnection:
             session=session,
             extra=extra,
             with_types=flag(request.query, "types"),
+            with_early_warnings=flag(request.query, "early_warnings"),
             is_refreshed=flag(request.query, "refresh"),
             is_head=request.method == "HEAD",
             is_chunked=not request.is_http_1_0,
@@ -339,6 +340,7 @@ class _SqlReply:
     session: Session
     extra: str
     with_types: bool
+    with_early_warnings: bool
     is_refreshed: bool
     is_head: bool
     is_chunked: bool
@@ -389,7 +391,7 @@ class _SqlReply:
             values = await trio.to_thread.run_sync(arguments.values, inferred)
         items: list[BulkItem] = await session.execute_bulk(compiled, values)
         runs = ((item.rowcount, item.error, times) for item, times in runs_of(items))
-        self._reply(replies.bulk_body(runs, self._duration_ms()))
+        self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices))
 
     def _duration_ms(self) -> float:
         return (self.session.services.clock.monotonic() - self.started) * 1000
@@ -401,14 +403,15 @@ class _SqlReply:
     async def give(self, result: Result) -> bool:
         columns = result.columns
         if columns is None:
-            count, warnings = result.rowcount, result.warnings
+            count, warnings = result.rowcount, _warnings(result)
             self._reply(replies.count_body(count, self._duration_ms(), with_types=self.with_types, warnings=warnings))
             return True
         encoder = replies.JsonRows(columns)
-        parts = [replies.rows_head(columns, with_types=self.with_types)]
+        early_warnings = _warnings(result) if self.with_early_warnings else ()
+        parts = [replies.rows_head(columns, with_types=self.with_types, early_warnings=early_warnings)]
         if result.rows is not None:
             parts.append(encoder.encode(result.rows))
-            parts.append(replies.rows_tail(len(result.rows), self._duration_ms()))
+            parts.append(replies.rows_tail(len(result.rows), self._duration_ms(), _warnings(result)))
             self._reply(b"".join(parts))
             return True
         count = size = 0
@@ -422,7 +425,7 @@ class _SqlReply:
                     await self._stream(b"".join(parts))
                     parts.clear()
             count += batch.num_rows
-        parts.append(replies.rows_tail(count, self._duration_ms()))
+        parts.append(replies.rows_tail(count, self._duration_ms(), _warnings(result)))
         if not self.is_streaming:
             self._reply(b"".join(parts))
             return True
@@ -439,6 +442,11 @@ class _SqlReply:
         if not self.is_head:
             self.client.write(replies.chunk(data) if self.is_chunked else data)
         await self.client.flush()
+
+
+def _warnings(result: Result) -> tuple[str, ...]:
+    """Return the notices and warnings that a result has so far. HTTP has one list for both."""
+    return result.notices + result.warnings
 
 
 async def _encode(encoder: replies.JsonRows, batch: pa.RecordBatch) -> bytes:

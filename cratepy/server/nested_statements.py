@@ -90,14 +90,17 @@ async def run_script(session: Session, compiled: CompiledStatement, _parameters:
     for text in plan.texts if plan.are_independent else ():
         await session.compile(text)
     notices: list[str] = []
+    warnings: list[str] = []
     for done, text in enumerate(plan.texts):
         try:
-            notices += (await run_text(session, text)).notices
+            result = await run_text(session, text)
+            notices += result.notices
+            warnings += result.warnings
         except CrateError as error:
             if not done:
                 raise
             raise type(error)(f"{error.message} ({done} of {len(plan.texts)} steps were done)") from error
-    return Result(rowcount=0, notices=tuple(notices))
+    return Result(rowcount=0, notices=tuple(notices), warnings=tuple(warnings))
 
 
 async def add_constraint(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:

@@ -1,0 +1,76 @@
+"""Guesses and warnings reach the client, whichever protocol it speaks and however the statement is run."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.processes.test_clients import with_asyncpg
+from tests.processes.web import request
+
+
+@pytest.fixture
+def query(tmp_path):
+    """A query of a file in which the header has to be guessed."""
+    (tmp_path / "titled.csv").write_text("A title\n\nn,name\n1,ann\n2,bob\n3,cy\n")
+    return f"SELECT * FROM read_csv('{tmp_path}/titled.csv')"
+
+
+def count_guesses(warnings):
+    return sum("header" in warning for warning in warnings)
+
+
+def test_http_replies_carry_the_guesses_of_queries_writes_and_bulk_requests(cluster, query):
+    node = cluster.nodes[0]
+    assert count_guesses(node.sql(query)["warnings"]) == 1
+    assert count_guesses(node.sql(f"CREATE TABLE warned AS {query}")["warnings"]) == 1
+    bulk = node.sql(f"INSERT INTO warned {query} WHERE n = ?", bulk_args=[[1], [2]])
+    assert (bulk["results"], count_guesses(bulk["warnings"])) == ([{"rowcount": 1}] * 2, 1)
+    assert "warnings" not in node.sql("SELECT * FROM warned")
+    node.sql("DROP TABLE warned")
+
+
+def test_a_repeated_statement_warns_each_time(cluster):
+    for _ in range(3):
+        (warning,) = cluster.nodes[0].sql("BEGIN ISOLATION LEVEL SERIALIZABLE")["warnings"]
+        assert "isolation level" in warning
+
+
+def test_a_client_that_may_stop_reading_can_ask_for_the_guesses_before_the_rows(cluster, query):
+    _, body = request(cluster.nodes[0], "POST", "/_sql?early_warnings", json.dumps({"stmt": query}))
+    answer = json.loads(body)
+    assert list(answer)[:3] == ["cols", "early_warnings", "rows"]
+    assert answer["early_warnings"] == answer["warnings"]
+
+
+def test_the_shell_prints_the_guesses_of_a_query(cluster, query):
+    command = [sys.executable, "-m", "cratepy", "shell", "--url", cluster.nodes[0].url, "-c", query]
+    assert "header" in subprocess.run(command, capture_output=True, text=True, check=True).stderr
+
+
+def test_prepared_writes_batches_and_copy_to_stdout_warn(connect, query):
+    session = connect()
+    session.execute("CREATE TEMP TABLE t (n bigint, name text)")
+    insert = f"INSERT INTO t {query} WHERE n = %s"
+    for done in (1, 2):
+        session.execute(insert, [1], prepare=True)
+        assert count_guesses(session.told) == done
+    session.told.clear()
+    session.cursor().executemany(insert, [[1], [2], [3]])
+    assert count_guesses(session.told) >= 1
+    session.told.clear()
+    with session.cursor().copy(f"COPY ({query}) TO STDOUT") as copy:
+        assert len(list(copy.rows())) == 3
+    assert count_guesses(session.told) == 1
+
+
+def test_a_client_that_fetches_only_the_first_row_is_warned(cluster, query):
+    async def fetch_first(connection):
+        told = []
+        connection.add_log_listener(lambda _, notice: told.append(notice.message))
+        await connection.fetchrow(query)
+        await connection.execute("SELECT 1")  # The listeners are called in a later turn of the event loop.
+        return told
+
+    assert count_guesses(with_asyncpg(cluster.nodes[0], fetch_first)) == 1
