@@ -335,8 +335,16 @@ def parse_array(text: str) -> list[Any]:
     return items
 
 
-_PLAIN_ITEM: Final = re.compile(r'[^{},"\s\\](?:[^{},"\\]*[^{},"\s\\])?')
+#: Only these pad an element of an array. Other spaces, such as U+00A0 and U+3000, belong to its value.
+ARRAY_PADDING: Final = " \t\n\r\v\f"
+_PLAIN_ITEM: Final = re.compile(r'(?:\s*+(?:[^{},"\s\\]++|\\.))++', re.ASCII | re.DOTALL)
 _QUOTED_ITEM: Final = re.compile(r'"((?:[^"\\]++|\\.)*+)"', re.DOTALL)
+_ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
+
+
+def unescape_array_item(text: str) -> str:
+    """Remove the backslashes that protect the characters of an array element."""
+    return _ESCAPED.sub(r"\1", text) if "\\" in text else text
 
 
 def _array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
@@ -351,9 +359,9 @@ def _array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
         if text.startswith("{", position):
             position, item = _array_items(text, position, depth + 1)
         elif (quoted := _QUOTED_ITEM.match(text, position)) is not None:
-            position, item = quoted.end(), re.sub(r"\\(.)", r"\1", quoted[1])
+            position, item = quoted.end(), unescape_array_item(quoted[1])
         elif (plain := _PLAIN_ITEM.match(text, position)) is not None:
-            position, item = plain.end(), None if plain[0].lower() == "null" else plain[0]
+            position, item = plain.end(), None if plain[0].lower() == "null" else unescape_array_item(plain[0])
         else:
             raise Unparsable(text)
         items.append(item)
@@ -366,6 +374,6 @@ def _array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
 
 
 def _skip_blanks(text: str, position: int) -> int:
-    while position < len(text) and text[position].isspace():
+    while position < len(text) and text[position] in ARRAY_PADDING:
         position += 1
     return position

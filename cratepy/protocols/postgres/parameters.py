@@ -22,7 +22,7 @@ import numpy as np
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
 from cratepy.functions.constructed import EMPTY, Bounds, composite_text, constructed_value, range_text
-from cratepy.functions.parsing import without_array_bounds
+from cratepy.functions.parsing import ARRAY_PADDING, unescape_array_item, without_array_bounds
 from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.model.canonical_texts import PARSERS, bytea_text, time_text
 from cratepy.model.parameter_columns import ParameterColumn
@@ -343,7 +343,7 @@ def _array_level(text: str, position: int, decode: Callable[[str], Any], depth: 
     values: list[Any] = []
     position += 1
     while True:
-        while text[position] in " \t\n":
+        while text[position] in ARRAY_PADDING:
             position += 1
         if text[position] == "}" and not values:
             return values, position + 1
@@ -354,7 +354,7 @@ def _array_level(text: str, position: int, decode: Callable[[str], Any], depth: 
             if depth > 1 and value is not None:
                 raise ValueError(text)
         values.append(value)
-        while text[position] in " \t\n":
+        while text[position] in ARRAY_PADDING:
             position += 1
         if text[position] == "}":
             return values, position + 1
@@ -368,10 +368,12 @@ def _array_item(text: str, position: int, decode: Callable[[str], Any]) -> tuple
         end = position
         while text[end] not in ",}":
             end += 2 if text[end] == "\\" else 1
-        raw = text[position:end].rstrip()
+        raw = text[position:end].rstrip(ARRAY_PADDING)
+        if (len(raw) - len(raw.rstrip("\\"))) % 2:
+            raw = text[position : position + len(raw) + 1]  # An escaped space is no padding.
         if not raw or raw[0] == "{":
             raise ValueError(text)
-        return (None if raw.upper() == "NULL" else decode(raw.replace("\\", ""))), end
+        return (None if raw.upper() == "NULL" else decode(unescape_array_item(raw))), end
     characters: list[str] = []
     position += 1
     while text[position] != '"':
