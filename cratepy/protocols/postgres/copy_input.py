@@ -63,6 +63,13 @@ class _LineInput:
         self._marks: tuple[bytes, ...] = (b"\\", b"\r", self._quote) if self._is_csv else (b"\\", b"\r")
         if copy_format.force_not_null:
             self._marks = (b"",)  # always there
+        #: The first row decides whether rows end with LF (or CRLF) or with CR, as in PostgreSQL. Empty until then.
+        self._line_end = b""
+        quoted = _quoted_pattern(copy_format)
+        unquoted = b"[^" + re.escape(self._quote) + b"\r\n]++"
+        self._whole_csv_row = re.compile(b"(?:[^" + re.escape(self._quote) + b"]++|" + quoted + b")*+", re.DOTALL)
+        content = unquoted + b"|" + quoted if self._is_csv else rb"[^\\\r\n]++|\\."
+        self._up_to_line_end = re.compile(b"(?:" + content + rb")*+(?P<end>\r\n|\r|\n)", re.DOTALL)
 
     def feed(self, data: bytes) -> list[Row]:
         if self._decoder is not None:
@@ -71,9 +78,12 @@ class _LineInput:
             except UnicodeDecodeError as error:
                 raise BadCopyData(f"the data is not {self._format.encoding}: {error.reason}") from error
         data = self._rest + data
-        if len(data) > 2 * limits.COPY_STREAM_BYTES and b"\n" in data:
-            reserve_for_parsing("a row of COPY", data, self._delimiter + b"\n")
-        lines = data.split(b"\n")
+        # A CR at the very end may be the first half of a CRLF.
+        if not self._line_end and (first := self._up_to_line_end.match(data.removesuffix(b"\r"))):
+            self._line_end = first["end"][-1:]
+        if len(data) > 2 * limits.COPY_STREAM_BYTES and self._line_end and self._line_end in data:
+            reserve_for_parsing("a row of COPY", data, self._delimiter + self._line_end)
+        lines = data.split(self._line_end) if self._line_end else [data]
         self._rest = lines.pop()
         if len(self._rest) > limits.COPY_STREAM_ROW_BYTES_MAX:
             raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
@@ -98,7 +108,11 @@ class _LineInput:
             whole = self._whole(line)
             if whole is None:
                 continue
-            whole = whole.removesuffix(b"\r")
+            if self._line_end == b"\r":
+                if b"\n" in whole and self._up_to_line_end.match(whole):
+                    raise BadCopyData("a row ends with a line feed, but the first one ended with a carriage return")
+            elif whole.endswith(b"\r") and (self._is_csv or not _ends_escaping(whole[:-1])):
+                whole = whole[:-1]
             if whole == _END_MARK:
                 self._has_ended = True
                 break
@@ -124,17 +138,18 @@ class _LineInput:
             raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
         if goes_on:
             return None
-        whole = b"\n".join(self._begun)
+        whole = self._line_end.join(self._begun)
         reserve_for_parsing("a row of COPY", whole, self._delimiter)
         self._begun, self._begun_bytes = [], 0
         return whole
 
     def _toggles(self, line: bytes) -> bool:
         """Whether a quoted value begins and does not end in the line, or ends that has begun before it."""
-        escape = self._format.escape.encode()
-        if escape != self._quote:
-            line = line.replace(escape + escape, b"").replace(escape + self._quote, b"")
-        return bool(line.count(self._quote) % 2)
+        if self._format.escape == self._format.quote:
+            return bool(line.count(self._quote) % 2)
+        # The escape character has its meaning only between quotes.
+        is_open = self._whole_csv_row.fullmatch(self._quote + line if self._begun else line) is None
+        return is_open != bool(self._begun)
 
     def _text_row(self, line: bytes) -> Row:
         fields = line.split(self._delimiter)
@@ -177,6 +192,13 @@ def _unescaped(match: re.Match[bytes]) -> bytes:
     return _CONTROLS.get(other, other)
 
 
+def _quoted_pattern(copy_format: CopyFormat) -> bytes:
+    """Return the pattern of a quoted part of a CSV value; its group is what stands between the quotes."""
+    quote, escape = re.escape(copy_format.quote.encode()), re.escape(copy_format.escape.encode())
+    protected = quote + quote if escape == quote else escape + b"."
+    return quote + b"((?:[^" + quote + escape + b"]++|" + protected + b")*)" + quote
+
+
 class _CsvFields:
     """A whole CSV row → its values."""
 
@@ -185,12 +207,7 @@ class _CsvFields:
         self._quote = copy_format.quote.encode()
         self._null = copy_format.null.encode()
         delimiter, quote, escape = map(re.escape, (self._delimiter, self._quote, copy_format.escape.encode()))
-        if copy_format.escape == copy_format.quote:
-            quoted = quote + b"((?:[^" + quote + b"]|" + quote + quote + b")*)" + quote
-            escaped = quote + quote
-        else:
-            quoted = quote + b"((?:[^" + quote + escape + b"]|" + escape + b".)*)" + quote
-            escaped = escape + b"([" + quote + escape + b"])"
+        quoted, escaped = _quoted_pattern(copy_format), escape + b"([" + quote + escape + b"])"
         self._has_own_escape = copy_format.escape != copy_format.quote
         self._field = re.compile(b"(?:[^" + delimiter + quote + b"]+|" + quoted + b")*", re.DOTALL)
         self._quoted = re.compile(quoted, re.DOTALL)

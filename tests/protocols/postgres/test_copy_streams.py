@@ -156,3 +156,29 @@ def test_a_column_of_texts_is_read_as_its_values_one_by_one(kind: Any, values: A
 
     together = outcome(lambda: list(column_decoder(kind, 0, is_binary=False)(column)))
     assert together == outcome(lambda: [None if item is None else one(item) for item in column])
+
+
+@pytest.mark.parametrize("step", [0, 1, 3])
+@pytest.mark.parametrize(
+    ("options", "data", "rows"),
+    [
+        ({}, b"1\ta\r2\tb\\\rc\r", [[b"1", b"a"], [b"2", b"b\rc"]]),
+        ({}, b"1\ta\\\r\n2\tb\n", [[b"1", b"a\r"], [b"2", b"b"]]),
+        ({"name": "csv", "delimiter": ","}, b'1,"a\nb\rc"\r2,b', [[b"1", b"a\nb\rc"], [b"2", b"b"]]),
+        ({"name": "csv", "delimiter": ","}, b'1,"a\rb"\r\n2,b\r\n', [[b"1", b"a\rb"], [b"2", b"b"]]),
+        (
+            {"name": "csv", "delimiter": ",", "escape": "\\"},
+            b'1,a\\"b"\n2,"\\"\n"\n',
+            [[b"1", b"a\\b"], [b"2", b'"\n']],
+        ),
+    ],
+)
+def test_line_ends_and_escapes_are_read_as_postgresql_reads_them(
+    options: dict[str, Any], data: bytes, rows: list[Any], step: int
+) -> None:
+    assert _read(CopyFormat(**options), data, step=step) == rows
+
+
+def test_a_line_feed_among_rows_that_end_with_carriage_returns_is_refused() -> None:
+    with pytest.raises(BadCopyData, match="line feed"):
+        _read(CopyFormat(), b"a\rb\n")
