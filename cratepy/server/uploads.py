@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
@@ -20,14 +21,19 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.shows import type_text
 
 UPLOAD_PATH: Final = "/_upload/"
+_EXTENSIONS: Final = re.compile(
+    r"(?<=.)(?:\.(?:csv|tsv|psv|tab|txt|dat|log|json|jsonl|ndjson|geojson|parquet|pq|xlsx?|gz|gzip|zst|zstd))+\Z",
+    re.IGNORECASE,
+)
 
 
 async def upload(session: Session, request: Request) -> Result:
     """Needs what CREATE TABLE AS or INSERT needs."""
     if request.method not in ("POST", "PUT") or request.headers.get("content-type", "").startswith("multipart/"):
         raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
-    services, parts = session.services, name_parts(unquote(request.path.removeprefix(UPLOAD_PATH)))
+    services = session.services
     catalog = CatalogView(services.cluster.state, session.settings.search_path, session.user)
+    parts, warnings = _table_name(unquote(request.path.removeprefix(UPLOAD_PATH)), catalog)
     uri, options = f"upload://{services.clock.new_id()}", dict(parse_qsl(request.query, keep_blank_values=True))
     types = {name.removeprefix("types."): options.pop(name) for name in list(options) if name.startswith("types.")}
     services.uploads[uri] = request.body
@@ -38,7 +44,22 @@ async def upload(session: Session, request: Request) -> Result:
             result = await _insert(session, catalog.table(parts, "INSERT"), uri, options, types)
     finally:
         del services.uploads[uri]
-    return Result(rowcount=result.rowcount, warnings=result.notices + result.warnings)
+    return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
+
+
+def _table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the parts of the table's name, and a warning if it was taken from the name of a file.
+
+    ``sales.csv`` names the table ``sales``, unless the schema ``sales`` already has a table ``csv``.
+    """
+    parts, stem = name_parts(given), _EXTENSIONS.sub("", given)
+    if stem == given or (len(parts) == 2 and catalog.find(parts) is not None):
+        return parts, ()
+    stem_parts = name_parts(stem)
+    if '"' not in stem and not (len(stem_parts) == 2 and catalog.find(stem_parts) is not None):
+        stem_parts = ("_".join(stem_parts),)
+    table = quoted_name(*stem_parts)
+    return stem_parts, (f"{given} is taken for the name of a file, so its rows go to the table {table}",)
 
 
 async def _insert(

@@ -163,7 +163,7 @@ class RequestParser:
             self._refuse(400, "HTTP/1.0 has no Transfer-Encoding")
         length = self._headers.get("content-length", "0")
         if length.isdigit() and int(length) > self._body_bytes_max:
-            self._refuse(413, "Request Entity Too Large")
+            self._refuse(413, _too_large_text(self._body_bytes_max))
         expected = self._headers.get("expect")
         if expected is not None and not is_http_1_0:
             if expected.lower() != "100-continue":
@@ -177,7 +177,7 @@ class RequestParser:
         self._body_bytes += len(data)
         self._pending_bytes -= len(data)
         if self._body_bytes > self._body_bytes_max:
-            self._refuse(413, "Request Entity Too Large")
+            self._refuse(413, _too_large_text(self._body_bytes_max))
         self._body.append(data)
 
     def on_message_complete(self) -> None:
@@ -245,6 +245,14 @@ def _target(url: bytes) -> tuple[str, str]:
     return (unquote(path) if "%" in path else path), query
 
 
+def _too_large_text(bytes_max: int) -> str:
+    return (
+        f"Request Entity Too Large: the body of a request has at most {bytes_max:,} bytes (the node's setting "
+        "http.max_content_length). Send it in parts, or upload a file compressed with gzip or zstd, without a "
+        "Content-Encoding header. COPY FROM, read_csv and psql's \\copy load files of any size.\n"
+    )
+
+
 def inflate(body: bytes, encoding: str, *, bytes_max: int = limits.HTTP_BODY_BYTES_MAX) -> bytes:
     """The body without its Content-Encoding. Raises BodyRefused; unknown encodings are left as they are, as in CrateDB."""
     if encoding not in ("gzip", "x-gzip", "deflate", "x-deflate"):
@@ -274,7 +282,7 @@ def _inflate(body: bytes, window_bits: int, bytes_max: int) -> bytes:
             pieces.append(decompressor.decompress(data, room + 1))
             room -= len(pieces[-1])
             if room < 0 or members > limits.HTTP_GZIP_MEMBERS_MAX:
-                raise BodyRefused(Refusal(413, "Request Entity Too Large"))
+                raise BodyRefused(Refusal(413, _too_large_text(bytes_max)))
             is_open = not decompressor.eof
             data = decompressor.unused_data
     if is_open or not pieces:
