@@ -240,10 +240,11 @@ class CopyFromPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_from", 
 
 
 class CopyToPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_to", kw_only=True):
-    """COPY t TO files. The query gives what is written, then the ``partition_columns`` of the row, and last the text that routes it."""
+    """COPY TO DIRECTORY. The query of a table gives what is written, the ``partition_columns`` and the routing text."""
 
     table_uuid: str
-    table: RelationName
+    #: None if the statement has a query of its own, all of whose columns are written.
+    table: RelationName | None
     query: QueryPlan
     #: A text.
     directory: Expression
@@ -254,6 +255,9 @@ class CopyToPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_to", kw_o
     names: tuple[str, ...] | None
     compression: str | None = None
     is_parquet: bool = False
+    #: Whether a Parquet file has its own types for objects, uuid, bytea and time instead of strings.
+    has_native_types: bool = False
+    csv: CopyFormat | None = None
     bucket: dict[str, str] = {}
     waits: bool = True
 

@@ -72,9 +72,7 @@ def test_a_statement_that_fails_leaves_the_files_of_the_one_before(cluster: Clus
     with pytest.raises(SqlError, match="by zero"):
         node.sql("COPY kept (id, 1 / d) TO DIRECTORY ? WITH (compression = 'gzip')", [str(tmp_path)])
     assert {path.name: gzip.decompress(path.read_bytes()) for path in tmp_path.iterdir()} == before
-    with pytest.raises(
-        SqlError, match=r"Failed to open output: '.*/nosuch/kept_0_.json .No such file or directory.'"
-    ) as told:
-        node.sql("COPY kept TO DIRECTORY ?", [f"{tmp_path}/nosuch"])
+    with pytest.raises(SqlError, match=r"Failed to open output: '.*/below .Not a directory.'") as told:
+        node.sql("COPY kept TO DIRECTORY ?", [f"{tmp_path}/{min(before)}/below"])
     assert told.value.code == 5000
     node.sql("DROP TABLE kept")

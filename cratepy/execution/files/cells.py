@@ -22,6 +22,7 @@ from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.values import convert_raw, text_column
 from cratepy.functions.exact_values import ValueChanged, refusal
+from cratepy.functions.parsing import Unparsable, parse_array
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow, stored_type
 from cratepy.model.schema import ColumnDefinition
@@ -185,12 +186,14 @@ def narrowed(text: str) -> str:
 
 
 def _vector(value: Any) -> Any:
-    """A vector, which has no cast from text, by its JSON; anything else as it is."""
+    """A vector, which has no cast from text, by its JSON or as PostgreSQL's array; anything else as it is."""
     if not isinstance(value, str):
         return value
     try:
+        if value.startswith("{"):
+            return list(map(float, parse_array(value)))
         return msgspec.json.decode(value, type=list[float])
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, Unparsable, ValueError, TypeError):
         return value
 
 

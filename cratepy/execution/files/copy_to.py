@@ -1,6 +1,6 @@
-"""Executes COPY TO: writes the rows of a query to files, one of each shard, as JSON lines; or to one Parquet file.
+"""Executes COPY TO: writes a table as JSON lines to one file for each shard, and everything else to a single file.
 
-The query gives the values and, last, the text that routes the row::
+The query of a table gives the values and, last, the text that routes the row::
 
     query ──batches──► lines, by shard (thread) ──append──► .c_0_.json.<job>.part ──all is well──► c_0_.json
 
@@ -15,6 +15,7 @@ from __future__ import annotations
 import gzip
 import os
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
@@ -26,19 +27,21 @@ from cratepy import limits
 from cratepy.cluster.persistence import sync_directory
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
+from cratepy.execution.files.parquet_export import ParquetColumns
 from cratepy.execution.outside import Outside
 from cratepy.execution.results import Result
 from cratepy.execution.writes.growth import definition_of
 from cratepy.execution.writes.inserts import RunQuery
 from cratepy.execution.writes.values import values_of
-from cratepy.model.arrow import from_arrow, is_text, stored_type
+from cratepy.model.arrow import from_arrow
 from cratepy.model.partitions import PartitionValues, partition_ident
 from cratepy.model.plan import CopyToPlan, StatementContext
+from cratepy.model.relations import OutputColumn
 from cratepy.model.routing import key_text, shard_of, shards_of
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
-from cratepy.model.types import TIMESTAMPTZ, innermost
 from cratepy.protocols.http.replies import JsonLines
+from cratepy.protocols.postgres.copy_output import LineOutput
 
 _GZIP_LEVEL: Final = 6
 _NO_SPACE: Final = frozenset({28, 122})  # ENOSPC, EDQUOT
@@ -71,8 +74,7 @@ class Exporter:
         return result
 
     async def _write(self, plan: CopyToPlan, directory: str, context: StatementContext) -> Result:
-        shards = _Shards(self._cluster.state, definition_of(self._cluster, plan.table_uuid, plan.table), plan)
-        files = (_ParquetFile if plan.is_parquet else _Files)(plan, shards, directory, job_id=context.job_id)
+        files = self._files(plan, directory, job_id=context.job_id)
         rows = 0
         try:
             await trio.to_thread.run_sync(files.create, limiter=self._threads)
@@ -88,7 +90,28 @@ class Exporter:
             # A few unlinks, done whether or not the statement was cancelled.
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(files.discard)
-        return Result(rowcount=rows)
+        return Result(rowcount=rows, warnings=result.warnings)
+
+    def _files(self, plan: CopyToPlan, directory: str, *, job_id: str) -> _Files:
+        """Choose the names of the files and the encoder of their rows."""
+        columns, stem, shards, omitted_nulls = plan.query.columns, "query", None, frozenset[str]()
+        if plan.table is not None:
+            definition = definition_of(self._cluster, plan.table_uuid, plan.table)
+            shards = _Shards(self._cluster.state, definition, plan)
+            columns = columns[: -1 - plan.partition_columns]
+            partitions = {name.partition("_")[2] for name in shards.names} - {""}
+            stem = "_".join((plan.table.name, *(partitions if len(partitions) == 1 else ())))
+            if plan.is_whole:
+                # An import would fill in the default of a column that a row does not name.
+                omitted_nulls = frozenset(column.name for column in definition.columns if column.default_sql is None)
+        if plan.is_parquet:
+            return _ParquetFile(plan, columns, directory, f"{stem}.parquet", job_id=job_id)
+        suffix = {None: "", "gzip": ".gz", "zstd": ".zst"}[plan.compression]
+        if plan.csv is not None:
+            return _CsvFile(plan, LineOutput(plan.csv, columns), directory, f"{stem}.csv{suffix}", job_id=job_id)
+        stems = [stem] if plan.table is None or shards is None else [f"{plan.table.name}_{n}" for n in shards.names]
+        lines = JsonLines(columns, plan.names, omitted_nulls=omitted_nulls)
+        return _JsonFiles(plan, lines, shards, directory, [f"{stem}.json{suffix}" for stem in stems], job_id=job_id)
 
 
 def local_path(directory: str) -> str:
@@ -137,24 +160,22 @@ class _Shards:
 class _Files:
     """The files of one COPY TO; each method is work for a thread."""
 
-    def __init__(self, plan: CopyToPlan, shards: _Shards, directory: str, *, job_id: str) -> None:
-        self._shards = shards
+    def __init__(self, plan: CopyToPlan, directory: str, names: Sequence[str], *, job_id: str) -> None:
         self._directory = Path(directory)
-        written = plan.query.columns[: -1 - plan.partition_columns]
-        self._lines = JsonLines(written, plan.names, with_nulls=not plan.is_whole)
-        self._columns = written
         self._compression = plan.compression
-        ending = {None: ".json", "gzip": ".json.gz", "zstd": ".json.zst"}[plan.compression]
-        names = [f"{plan.table.name}_{name}{ending}" for name in shards.names]
-        if plan.is_parquet:
-            partitions = {name.partition("_")[2] for name in shards.names} - {""}
-            names = ["_".join((plan.table.name, *(partitions if len(partitions) == 1 else ()))) + ".parquet"]
         #: What the files are called at the end, by shard, and until then.
         self._paths = [os.path.join(directory, name) for name in names]
         self._parts = [os.path.join(directory, f".{name}.{job_id}.part") for name in names]
 
     def create(self) -> None:
-        """Make the empty files: a directory that is not there is told before any row is read."""
+        """Create the directory and the empty files, so that a failure is reported before any row is read."""
+        try:
+            missing = [path for path in (self._directory, *self._directory.parents) if not path.exists()]
+            self._directory.mkdir(parents=True, exist_ok=True)
+            for created in missing:
+                sync_directory(created.parent)
+        except OSError as error:
+            raise _failure("open", str(self._directory), error) from error
         for path, part in zip(self._paths, self._parts, strict=True):
             try:
                 with open(part, "xb") as file:
@@ -163,18 +184,16 @@ class _Files:
                 raise _failure("open", path, error) from error
 
     def append(self, batch: pa.RecordBatch) -> None:
-        """Write the rows of a batch, each to the file of its shard."""
-        found: dict[int, list[bytes]] = {}
-        for shard, line in zip(self._shards.of(batch), self._lines.encode(batch), strict=True):
-            found.setdefault(shard, []).append(line)
-        for shard, lines in found.items():
-            data = b"\n".join((*lines, b""))
-            try:
-                # Members of gzip one behind the other are one file. Opened each time: there may be a thousand shards.
-                with open(self._parts[shard], "ab") as file:
-                    file.write(self._packed(data))
-            except OSError as error:
-                raise _failure("write", self._paths[shard], error) from error
+        """Write the rows of a batch."""
+        raise NotImplementedError
+
+    def _append_bytes(self, index: int, data: bytes) -> None:
+        try:
+            # Members of gzip one behind the other are one file. Opened each time: there may be a thousand shards.
+            with open(self._parts[index], "ab") as file:
+                file.write(self._packed(data))
+        except OSError as error:
+            raise _failure("write", self._paths[index], error) from error
 
     def _packed(self, data: bytes) -> bytes:
         if self._compression == "zstd":
@@ -203,35 +222,70 @@ class _Files:
         for part in self._parts:
             try:
                 os.unlink(part)
-            except FileNotFoundError:
+            except (FileNotFoundError, NotADirectoryError):
                 continue
 
 
+class _JsonFiles(_Files):
+    """JSON lines, in one file for each shard, or in a single file if there are no ``shards``."""
+
+    def __init__(
+        self,
+        plan: CopyToPlan,
+        lines: JsonLines,
+        shards: _Shards | None,
+        directory: str,
+        names: Sequence[str],
+        *,
+        job_id: str,
+    ) -> None:
+        super().__init__(plan, directory, names, job_id=job_id)
+        self._lines = lines
+        self._shards = shards
+
+    def append(self, batch: pa.RecordBatch) -> None:
+        found: dict[int, list[bytes]] = {}
+        shards = [0] * batch.num_rows if self._shards is None else self._shards.of(batch)
+        for shard, line in zip(shards, self._lines.encode(batch), strict=True):
+            found.setdefault(shard, []).append(line)
+        for shard, lines in found.items():
+            self._append_bytes(shard, b"\n".join((*lines, b"")))
+
+
+class _CsvFile(_Files):
+    """All rows in one file, as COPY TO STDOUT writes them."""
+
+    def __init__(self, plan: CopyToPlan, lines: LineOutput, directory: str, name: str, *, job_id: str) -> None:
+        super().__init__(plan, directory, [name], job_id=job_id)
+        self._lines = lines
+
+    def create(self) -> None:
+        super().create()
+        self._append_bytes(0, self._lines.file_header())
+
+    def append(self, batch: pa.RecordBatch) -> None:
+        self._append_bytes(0, self._lines.file_lines(batch))
+
+
 class _ParquetFile(_Files):
-    """All rows in one file. Objects are JSON texts there."""
+    """All rows in one file, with the types that :mod:`~cratepy.execution.files.parquet_export` chooses."""
+
+    def __init__(
+        self, plan: CopyToPlan, columns: Sequence[OutputColumn], directory: str, name: str, *, job_id: str
+    ) -> None:
+        super().__init__(plan, directory, [name], job_id=job_id)
+        self._columns = ParquetColumns(columns, has_native_types=plan.has_native_types)
+        self._schema = self._columns.schema
 
     def create(self) -> None:
         from pyarrow import parquet as pq  # ten megabytes of code
 
         super().create()
-        for column in self._columns:
-            inner = innermost(column.type)
-            if inner.kind == "interval" or (inner.kind == "numeric" and is_text(inner)):
-                raise UnsupportedFeature(
-                    f"Column {column.name} has to be cast: Parquet has no {inner.name} of any size"
-                )
-        self._schema = pa.schema(
-            [
-                (c.name, pa.timestamp("ms", "UTC") if c.type == TIMESTAMPTZ else stored_type(c.type))
-                for c in self._columns
-            ]
-        )
         self._waiting: list[pa.RecordBatch] = []
         self._writer = pq.ParquetWriter(self._parts[0], self._schema, compression=self._compression or "zstd")
 
     def append(self, batch: pa.RecordBatch) -> None:
-        arrays = [batch.column(place).cast(field.type) for place, field in enumerate(self._schema)]
-        self._waiting.append(pa.record_batch(arrays, schema=self._schema))
+        self._waiting.append(self._columns.convert(batch))
         if sum(waiting.nbytes for waiting in self._waiting) >= limits.PARQUET_ROW_GROUP_BYTES:
             self._write_group(is_last=False)
 

@@ -8,6 +8,7 @@ record, so that errors have line numbers.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 import pyarrow as pa
@@ -20,6 +21,7 @@ from cratepy.execution.files.encodings import as_text, is_readable, unreadable
 from cratepy.execution.files.header import Header, unknown_name
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.files.records import behind_lines, has_no_value, records
+from cratepy.execution.files.unquoted_nulls import mark_nulls
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.model import compute as pc
 from cratepy.model.arrow import stored_type
@@ -64,6 +66,10 @@ def parse_csv(
 ) -> ParsedBlock:
     """A chunk of records. ``names`` are the file's columns, ``wanted`` those to import; new columns are texts."""
     assert chunk.header is not None
+    if options.unquoted_empty_as_null:
+        assert isinstance(chunk.data, bytes)
+        chunk = replace(chunk, data=mark_nulls(chunk.data, chunk.header.delimiter, is_single_column=len(names) == 1))
+        assert chunk.header is not None
     columns = _Columns(tuple(names), tuple(place for place, name in enumerate(names) if name in wanted))
     known = {*layout.position_by_name, *wanted}
     new = None if unknown == "ignored" else next((name for name in names if name and name not in known), None)
@@ -167,7 +173,7 @@ def _by_record(
     no_column = None if new is None else ColumnUnknown(unknown_name(new, header, layout.position_by_name))
     for record in records(text, header.delimiter, chunk.first_line, is_regular=chunk.is_regular):
         cells, error = record.cells, record.error or no_column
-        if record.is_blank:
+        if record.is_blank and not options.unquoted_empty_as_null:
             continue
         if len(cells) > len(names) and not has_no_value(cells[len(names) :]):
             error = BadCopyFileFormat(f"Number of values exceeds number of keys in csv file at line {record.line}")

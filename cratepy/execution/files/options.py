@@ -14,6 +14,7 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.execution.files.encodings import codec_name
+from cratepy.execution.files.unquoted_nulls import NULL_MARKER
 from cratepy.model.external import BUCKET_OPTIONS
 from cratepy.model.schema import SettingValue
 from cratepy.records import dataclass
@@ -22,7 +23,7 @@ _OPTIONS: Final = frozenset(
     {
         "bulk_size", "fail_fast", "wait_for_completion", "shared", "num_readers", "compression", "overwrite_duplicates",
         "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order", "null_string",
-        "validation", *BUCKET_OPTIONS,
+        "unquoted_empty_as_null", "validation", *BUCKET_OPTIONS,
     }
 )  # fmt: skip
 _FORMATS: Final = ("json", "csv", "parquet")
@@ -49,6 +50,8 @@ class CopyOptions:
     inferred_orders: Mapping[str, str] = field(default_factory=dict)
     #: What stands for NULL in CSV files.
     null_strings: tuple[str, ...] = ()
+    #: Whether an empty cell is NULL unless it is quoted.
+    unquoted_empty_as_null: bool = False
     #: What stands for it, too, in columns that are no texts.
     missing_words: tuple[str, ...] = ()
     bucket: Mapping[str, str] = field(default_factory=dict)
@@ -87,6 +90,7 @@ def copy_options(options: Mapping[str, SettingValue], format: str | None) -> Cop
         decimal_separator=_one_of(options, "decimal_separator", ".", ","),
         date_order=_one_of(options, "date_order", "ymd", "dmy", "mdy"),
         null_strings=_null_strings(options),
+        unquoted_empty_as_null=_boolean(options, "unquoted_empty_as_null", default=False),
         bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
         is_shared=_boolean(options, "shared", default=False) if "shared" in options else None,
         readers_max=_number(options, "num_readers", 0) or None,
@@ -109,6 +113,8 @@ def _delimiter(value: SettingValue) -> str | None:
 def _null_strings(options: Mapping[str, SettingValue]) -> tuple[str, ...]:
     named = options.get("null_string")
     empty = ("",) if _boolean(options, "empty_string_as_null", default=False) else ()
+    if _boolean(options, "unquoted_empty_as_null", default=False):
+        empty = (NULL_MARKER,)
     return empty if named is None else (*empty, str(named))
 
 

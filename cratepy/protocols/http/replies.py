@@ -179,13 +179,17 @@ class JsonRows:
 class JsonLines:
     """Encodes each row of a batch for itself: as an array, or as an object if there are names.
 
-    Without ``with_nulls`` an object has no keys for what is NULL.
+    An object has no key for a NULL whose name is in ``omitted_nulls``.
     """
 
     def __init__(
-        self, columns: Sequence[OutputColumn], names: Sequence[str] | None, *, with_nulls: bool = True
+        self,
+        columns: Sequence[OutputColumn],
+        names: Sequence[str] | None,
+        *,
+        omitted_nulls: frozenset[str] = frozenset(),
     ) -> None:
-        self._with_nulls = with_nulls
+        self._omitted_nulls = omitted_nulls
         self._types = [column.type for column in columns]
         # Bits are their digits, as a cast to bits reads them.
         self._converts = [None if kind.kind == "bit" else _converter(kind) for kind in self._types]
@@ -200,11 +204,13 @@ class JsonLines:
         rows = zip(*columns, strict=True)
         if self._names is None:
             return [orjson.dumps(row) for row in rows]
-        names = self._names
-        if self._with_nulls:
+        names, omitted = self._names, self._omitted_nulls
+        if not omitted:
             return [orjson.dumps(dict(zip(names, row, strict=True))) for row in rows]
         return [
-            orjson.dumps({name: value for name, value in zip(names, row, strict=True) if value is not None})
+            orjson.dumps(
+                {n: value for n, value in zip(names, row, strict=True) if value is not None or n not in omitted}
+            )
             for row in rows
         ]
 

@@ -26,6 +26,8 @@ from cratepy.protocols.postgres.text import text_encoder
 _CONTROLS: Final = {b"\b": b"\\b", b"\f": b"\\f", b"\n": b"\\n", b"\r": b"\\r", b"\t": b"\\t", b"\v": b"\\v"}
 _BINARY_HEADER: Final = BINARY_SIGNATURE + bytes(8)
 _BINARY_END: Final = b"\xff\xff"
+#: The kind and the length that begin a message.
+_FRAME_BYTES: Final = 5
 _INT4 = struct.Struct(">i").pack
 
 
@@ -118,15 +120,29 @@ class LineOutput:
             values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(self._columns)]
             return self.rows(zip(*values, strict=True) if values else [()] * count)
         sizes = np.full(count, 4 + width, dtype=np.int32)
-        parts: list[Any] = []
-        for position, (column, cells) in enumerate(zip(self._columns, self._cells, strict=True)):
-            texts = cells.all(wire_column(batch.column(position), column.type, is_binary=False))
-            texts = pc.fill_null(texts, self._null)
+        parts = self._line_parts(batch)
+        for texts in parts[::2]:
             sizes += pc.binary_length(texts).to_numpy(zero_copy_only=False)
-            parts += (texts, pa.scalar(self._delimiter if position + 1 < width else b"\n", pa.binary()))
         header = np.empty(count, dtype=[("kind", "S1"), ("length", ">i4")])
         header["kind"], header["length"] = b"d", sizes
         return joined_bytes([fixed_array(header.tobytes(), count, 5), *parts])
+
+    def file_header(self) -> bytes:
+        """Return the header line as it stands in a file, without the frame of a message."""
+        return self.header()[_FRAME_BYTES:]
+
+    def file_lines(self, batch: pa.RecordBatch) -> bytes:
+        """Return the lines of a batch as they stand in a file in UTF-8. Further columns of the batch are ignored."""
+        return bytes(joined_bytes(self._line_parts(batch)))
+
+    def _line_parts(self, batch: pa.RecordBatch) -> list[Any]:
+        """Return the cells of each column, each followed by the delimiter or the line end."""
+        parts: list[Any] = []
+        for position, (column, cells) in enumerate(zip(self._columns, self._cells, strict=True)):
+            texts = cells.all(wire_column(batch.column(position), column.type, is_binary=False))
+            separator = self._delimiter if position + 1 < len(self._columns) else b"\n"
+            parts += (pc.fill_null(texts, self._null), pa.scalar(separator, pa.binary()))
+        return parts
 
     def end(self) -> bytes:
         """Nothing follows the last row."""

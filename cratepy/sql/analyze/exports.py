@@ -1,12 +1,15 @@
-"""COPY TO: a query over the table, where its rows go, and how they are written.
+"""Analyzes COPY TO DIRECTORY: the query that gives the rows, where they go, and how they are written.
 
-In: a CopyToNode. Out: an AnalyzedCopyTo. The query gives the columns asked for, or all, and last the text that routes the row, by
-which the rows come into the files of their shards.
+The query of a table gives the exported columns and, last, the text that routes the row, which decides the shard's file
+that the row goes to. A query that the user wrote has no such columns.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+
 from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.copy_format import CopyFormat
 from cratepy.model.external import BUCKET_OPTIONS
 from cratepy.model.plan import CopyToPlan, QueryPlan
 from cratepy.model.schema import TableDefinition
@@ -21,16 +24,49 @@ from cratepy.sql.analyze.statements import AnalyzedCopyTo, AnalyzedQuery
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
 
-_FORMATS = ("json_array", "json_object", "parquet")
+_FORMATS = ("csv", "json_array", "json_object", "parquet")
+#: Options that only one format has.
+_FORMAT_OPTIONS = {"delimiter": "csv", "header": "csv", "native_types": "parquet"}
 
 
 def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo:
     """A COPY TO. Raises CrateErrors of its names, options and expressions."""
-    table = context.catalog.table(node.name, "COPY TO")
+    table = context.catalog.table(node.name, "COPY TO") if node.query is None else None
     options = {name: constant(context, value) for name, value in node.options}
     compression, line_format = _checked(options)
-    if not node.columns and line_format == "json_array":
+    is_whole = table is not None and not node.columns
+    if is_whole and line_format == "json_array":
         raise UnsupportedFeature("Output format not supported without specifying columns.")
+    source = node.query if table is None else _table_query(context, table, node)
+    assert source is not None
+    result = analyze_query(context, source, parent=None, with_names={})
+    a = ExpressionAnalyzer(context, Scope(), place="COPY TO")
+    query = AnalyzedQuery(relation=result.relation, columns=result.columns, tables=tuple(context.tables))
+    partition_columns = 0 if table is None else len(table.partitioned_by)
+    written = result.columns if table is None else result.columns[: -1 - partition_columns]
+    names = tuple(column.name for column in written)
+    if table is None and line_format not in ("csv", "json_array"):
+        _check_distinct(names)
+    plan = CopyToPlan(
+        table_uuid="" if table is None else table.uuid,
+        table=None if table is None else table.name,
+        query=QueryPlan(phases=(), columns=()),
+        directory=cast_to(context, a.analyze(node.directory), TEXT),
+        is_whole=is_whole,
+        partition_columns=partition_columns,
+        names=None if line_format == "json_array" or (node.columns and line_format != "json_object") else names,
+        compression=compression,
+        is_parquet=line_format == "parquet",
+        has_native_types=boolean_value(options.get("native_types", False)),
+        csv=_csv_format(options) if line_format == "csv" else None,
+        bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
+        waits=boolean_value(options.get("wait_for_completion", True)),
+    )
+    return AnalyzedCopyTo(plan=plan, query=query)
+
+
+def _table_query(context: Context, table: TableDefinition, node: statement_tree.CopyToNode) -> tree.Query:
+    """Build the query that reads the exported columns of a table, then its partition columns and its routing text."""
     # Not ``_raw``: numbers that JSON does not have are texts here, which COPY FROM reads.
     written = node.columns or tuple(tree.Name((name,)) for name in _whole_row(table, node))
     placing = [*(column_node(name) for name in table.partitioned_by), _routing(table)]
@@ -43,24 +79,23 @@ def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo
         tables=(tree.TableName((table.name.schema, table.name.name)),),
         where=tree.Logic("and", tuple(conditions)) if len(conditions) > 1 else next(iter(conditions), None),
     )
-    result = analyze_query(context, tree.Query(select), parent=None, with_names={})
-    a = ExpressionAnalyzer(context, Scope(), place="COPY TO")
-    query = AnalyzedQuery(relation=result.relation, columns=result.columns, tables=tuple(context.tables))
-    names = tuple(column.name for column in result.columns[: -len(placing)])
-    plan = CopyToPlan(
-        table_uuid=table.uuid,
-        table=table.name,
-        query=QueryPlan(phases=(), columns=()),
-        directory=cast_to(context, a.analyze(node.directory), TEXT),
-        is_whole=not node.columns,
-        partition_columns=len(table.partitioned_by),
-        names=names if line_format == "json_object" or not node.columns else None,
-        compression=compression,
-        is_parquet=line_format == "parquet",
-        bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
-        waits=boolean_value(options.get("wait_for_completion", True)),
-    )
-    return AnalyzedCopyTo(plan=plan, query=query)
+    return tree.Query(select)
+
+
+def _check_distinct(names: tuple[str, ...]) -> None:
+    """Refuse columns of the same name, of which an object would keep only one."""
+    for name, count in Counter(names).items():
+        if count > 1:
+            raise SQLParseError(f'The query of COPY TO has {count} columns named "{name}"; rename them with AS')
+
+
+def _csv_format(options: dict[str, object]) -> CopyFormat:
+    """Return PostgreSQL's CSV format, in which NULL is an empty cell and an empty string is ``""``."""
+    given = str(options.get("delimiter", ","))
+    delimiter = "\t" if given == "\\t" else given
+    if len(delimiter) != 1 or not delimiter.isascii() or delimiter in '"\r\n':
+        raise SQLParseError(f"Invalid value for argument 'delimiter': '{given}' is not one character of ASCII")
+    return CopyFormat(name="csv", delimiter=delimiter, null="", has_header=boolean_value(options.get("header", True)))
 
 
 def _whole_row(table: TableDefinition, node: statement_tree.CopyToNode) -> list[str]:
@@ -77,9 +112,13 @@ def _whole_row(table: TableDefinition, node: statement_tree.CopyToNode) -> list[
 def _checked(options: dict[str, object]) -> tuple[str | None, str | None]:
     """The compression and the format; None is the default one."""
     for name in options:
-        if name not in ("compression", "format", "wait_for_completion", *BUCKET_OPTIONS):
+        if name not in ("compression", "format", "wait_for_completion", *_FORMAT_OPTIONS, *BUCKET_OPTIONS):
             raise SQLParseError(f"Setting '{name}' is not supported")
-    return _one_of(options.get("compression"), ("gzip", "zstd")), _one_of(options.get("format"), _FORMATS)
+    file_format = _one_of(options.get("format"), _FORMATS)
+    for name, needed in _FORMAT_OPTIONS.items():
+        if name in options and file_format != needed:
+            raise SQLParseError(f"Setting '{name}' needs format = '{needed}'")
+    return _one_of(options.get("compression"), ("gzip", "zstd")), file_format
 
 
 def _one_of(value: object, supported: tuple[str, ...]) -> str | None:

@@ -8,7 +8,7 @@ from cratepy.sql.parse.expressions import parse_expression, parse_list, starts_q
 from cratepy.sql.parse.queries import parse_qualified_name, parse_query
 from cratepy.sql.parse.statement_tree import CopyOption, Statement
 from cratepy.sql.parse.tokens import NUMBER, STRING, Cursor
-from cratepy.sql.parse.tree import Node
+from cratepy.sql.parse.tree import Node, Query
 
 
 def parse_copy(cursor: Cursor) -> Statement:
@@ -22,9 +22,11 @@ def parse_copy(cursor: Cursor) -> Statement:
     if cursor.key == "(" and starts_query(cursor):
         cursor.advance()
         start = cursor.start
-        parse_query(cursor)
+        query = parse_query(cursor)
         text = cursor.snippet(start, cursor.index)
         cursor.expect(")")
+        if not _goes_to_client(cursor):
+            return _copy_to(cursor, query=query)
         cursor.expect("to")
         cursor.expect("stdout")
         return statement_tree.CopyStreamNode(query=text, options=_stream_options(cursor))
@@ -38,7 +40,8 @@ def parse_copy(cursor: Cursor) -> Statement:
     if cursor.key in ("to", "where"):
         if _goes_to_client(cursor):
             return _copy_to_client(cursor, name, columns_start, is_binary=is_binary)
-        return _copy_to(cursor, name, partition, written)
+        where = parse_expression(cursor) if cursor.take("where") else None
+        return _copy_to(cursor, name=name, partition=partition, columns=written, where=where)
     columns = None
     if written:
         cursor.rewind(columns_start + 1)
@@ -71,9 +74,14 @@ def _copied_names(cursor: Cursor) -> tuple[str, ...]:
 
 
 def _copy_to(
-    cursor: Cursor, name: tuple[str, ...], partition: statement_tree.PartitionClause, columns: tuple[Node, ...]
+    cursor: Cursor,
+    *,
+    name: tuple[str, ...] = (),
+    partition: statement_tree.PartitionClause = (),
+    columns: tuple[Node, ...] = (),
+    where: Node | None = None,
+    query: Query | None = None,
 ) -> Statement:
-    where = parse_expression(cursor) if cursor.take("where") else None
     cursor.expect("to")
     if not cursor.take("directory"):
         cursor.skip_rest()
@@ -81,7 +89,7 @@ def _copy_to(
     directory = parse_expression(cursor)
     options = parse_settings(cursor) if cursor.take("with") else ()
     return statement_tree.CopyToNode(
-        name=name, columns=columns, where=where, directory=directory, partition=partition, options=options
+        name=name, columns=columns, where=where, query=query, directory=directory, partition=partition, options=options
     )
 
 

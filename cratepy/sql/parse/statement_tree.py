@@ -201,11 +201,12 @@ class CopyFromNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CopyToNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``columns`` is empty for whole rows."""
+    """COPY TO DIRECTORY of a table, or of ``query`` if there is one. ``columns`` is empty for whole rows."""
 
-    name: tuple[str, ...]
-    columns: tuple[Node, ...]
-    where: Node | None
+    name: tuple[str, ...] = ()
+    columns: tuple[Node, ...] = ()
+    where: Node | None = None
+    query: Query | None = None
     directory: Node
     partition: PartitionClause = ()
     options: tuple[tuple[str, Node], ...] = ()

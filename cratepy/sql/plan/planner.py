@@ -347,7 +347,7 @@ def _explained(statement: AnalyzedStatement) -> tuple[str | None, AnalyzedQuery]
         case AnalyzedInsert(query=AnalyzedQuery() as query):
             return f"Insert[{statement.plan.table} | {', '.join(statement.plan.targets)}]", query
         case AnalyzedCopyTo():
-            return f"Copy[{statement.plan.table}]", statement.query
+            return f"Copy[{statement.plan.table or 'query'}]", statement.query
         case AnalyzedUpdate():
             names = ", ".join(item.name for item in statement.assignments)
             return f"Update[{statement.table} | {names}]", statement.find

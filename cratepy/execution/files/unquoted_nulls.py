@@ -1,0 +1,35 @@
+"""Implements ``unquoted_empty_as_null``: an empty cell of a CSV file is NULL, and ``""`` is an empty string.
+
+This is how PostgreSQL and COPY TO write CSV. The parsers do not report whether a cell was quoted, so the empty cells are
+filled with a marker first, which the options name as a null string. That also keeps the rows that hold only NULLs.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+
+#: Unicode reserves these noncharacters for internal use, and no delimiter is among their bytes.
+NULL_MARKER: Final = "\ufdd7\ufde3\ufdd1\ufdee"
+
+
+def mark_nulls(data: bytes, delimiter: str, *, is_single_column: bool) -> bytes:
+    """Write the marker into each empty, unquoted cell of whole records. A blank line is one only in a single column."""
+    if data and not data.endswith((b"\n", b"\r")):
+        data += b"\n"
+    marker = NULL_MARKER.encode()
+    marked = _up_to_empty_cell(delimiter, is_single_column).sub(rb"\1" + marker + rb"\2", data)
+    # The end of the data matches once or twice, and is no cell.
+    return marked.removesuffix(marker).removesuffix(marker)
+
+
+@lru_cache(maxsize=8)
+def _up_to_empty_cell(delimiter: str, is_single_column: bool) -> re.Pattern[bytes]:
+    """Return a pattern of all cells before the next empty one, and then of what ends that cell."""
+    escaped = re.escape(delimiter)
+    blanks = "[" + " \t".replace(delimiter, "") + "]*+"
+    end = rf"{escaped}|\r\n|\r|\n"
+    filled = rf'(?:{blanks}"(?:[^"]++|"")*+"[^{escaped}\r\n]*+|[^{escaped}\r\n]++)(?:{end})'
+    blank_line = "" if is_single_column else r"|(?<![^\r\n])[\r\n]"
+    return re.compile(rf"((?:{filled}{blank_line})*+)({end}|\Z)".encode())
