@@ -30,6 +30,7 @@ from cratepy.model.types import BIGINT, NUMERIC, TEXT, DataType, innermost
 EXACT_INTEGER_MAX: Final = 2**53
 #: So many significant digits identify any double. A longer number was not printed from one.
 _DOUBLE_DIGITS_MAX: Final = 17
+_DEGREES_MAX: Final = 180
 #: NumPy's ``savetxt`` prints doubles with more digits than they have.
 _NUMPY_FORMAT: Final = ".18e"
 #: A number as programs write it. Leading zeros and a plus sign belong to codes and telephone numbers.
@@ -205,8 +206,11 @@ def _keep_float(value: Any, *, is_single: bool) -> float:
 
 
 def _is_printed(value: Decimal, number: float) -> bool:
-    """Tell whether the decimal is the double as a program prints it: in the shortest form, or with all 17 digits."""
-    if not value.is_finite():
+    """Tell whether the decimal is the double as a program prints it: in the shortest form, or with all 17 digits.
+
+    GDAL, which writes most GeoJSON, prints degrees with 15 decimal places.
+    """
+    if not value.is_finite() or (abs(number) <= _DEGREES_MAX and value == Decimal(f"{number:.15f}")):
         return True
     return value in (Decimal(repr(number)), Decimal(f"{number:.{_DOUBLE_DIGITS_MAX}g}"))
 

@@ -6,6 +6,8 @@ import re
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
+from msgspec.structs import replace
+
 from cratepy.errors import BadRequest
 from cratepy.execution.results import Result
 from cratepy.functions.catalog import name_parts
@@ -13,7 +15,7 @@ from cratepy.model.guesses import declared_type
 from cratepy.model.names import quoted_name
 from cratepy.model.schema import TableDefinition
 from cratepy.model.sql_text import quote_literal
-from cratepy.model.types import is_open
+from cratepy.model.types import DataType, Field, array_of, is_open
 from cratepy.protocols.http.requests import Request
 from cratepy.server.nested_statements import run_text
 from cratepy.server.session import Session
@@ -76,15 +78,27 @@ async def _insert(
         if column is None or name in types or is_open(column.type):
             continue
         if column.is_guessed:
-            guessed[name] = type_text(column.type, 0, "", {}, {})
+            guessed[name] = _type_sql(column.type)
         elif column.type.kind in ("text", "character"):
             types[name] = "text"
         else:
-            types[name] = type_text(declared_type(column, column.type), 0, "", {}, {})
+            types[name] = _type_sql(declared_type(column, column.type))
     into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
     result = await run_text(session, f"INSERT INTO {into} {_query(uri, options, types, guessed)}")
     await session.services.execution.show_writes([table.uuid])
     return result
+
+
+def _type_sql(kind: DataType) -> str:
+    return type_text(_without_open_keys(kind), 0, "", {}, {})
+
+
+def _without_open_keys(kind: DataType) -> DataType:
+    """Leave out the keys that have only been NULL or empty so far. SQL has no name for their type."""
+    if kind.element is not None:
+        return array_of(_without_open_keys(kind.element))
+    fields = tuple(Field(one.name, _without_open_keys(one.type)) for one in kind.fields if not is_open(one.type))
+    return replace(kind, fields=fields)
 
 
 def _query(uri: str, options: dict[str, str], types: dict[str, str], guessed: dict[str, str] | None = None) -> str:

@@ -112,6 +112,9 @@ def test_cells_that_a_type_could_change_stay_texts(read, cells, option):
         (csv("1.250"), ", decimal_separator => ','", [1250]),
         (csv("2024-01-31 10:00:00.123456"), ", types => {v = 'timestamp'}", [datetime(2024, 1, 31, 10, 0, 0, 123000)]),
         (csv("2024-01-31 10:00:00.123000"), "", [datetime(2024, 1, 31, 10, 0, 0, 123000)]),
+        (csv("12.000", "1.500.000"), "", [12_000, 1_500_000]),
+        (jsonl("[-122.419415999999998]"), "", [[-122.419416]]),
+        (jsonl('"a"', f"[{LONG}]"), "", ["a", f"[{LONG}]"]),
         (csv("1.5", LONG), "", [Decimal("1.5"), Decimal(LONG)]),
         (csv("0.5", 2**53 + 1), "", [Decimal("0.5"), 2**53 + 1]),
         (csv("99999999999999,99", "1,5"), "", [Decimal("99999999999999.99"), Decimal("1.5")]),
@@ -212,6 +215,12 @@ def test_later_uploads_and_copies_widen_integers(node, connection, table, tmp_pa
         (19.99, None, [0.5], 0.25, "true", 1),
         (None, 19.99, None, None, None, None),
     ]
+
+
+def test_an_upload_gives_a_type_to_a_key_that_was_only_null(node, connection, table):
+    for value in ('{"a": 1}', '{"b": null, "c": []}', '{"b": 5, "c": [0.5]}'):
+        assert upload(node, table, jsonl(value))["rowcount"] == 1
+    assert connection.execute(f"SELECT v['b'], v['c'] FROM {table} WHERE v['b'] > 0").fetchall() == [(5, [0.5])]
 
 
 def test_a_type_that_an_upload_names_casts_as_declared_types_do(node, connection, table):

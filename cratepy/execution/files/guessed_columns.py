@@ -33,13 +33,14 @@ from cratepy.functions.exact_values import (
     refusal,
 )
 from cratepy.model import compute as pc
-from cratepy.model.arrow import json_text
+from cratepy.model.arrow import spell_non_finite
 from cratepy.model.schema import ColumnDefinition, Keys
 from cratepy.model.types import DOUBLE, REAL, DataType, innermost
 
 #: Codes and telephone numbers that Arrow would take for numbers: ``007``, ``0x1F``, ``+4930123``.
 _CODE: Final = r"^\+[^.]*$|^[+-]?0[^.eE]"
 _NON_FINITE: Final = frozenset({"nan", "inf", "-inf", "infinity", "-infinity"})
+_ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
 _USUAL_VALUES: Final[dict[str, type]] = {"text": str, "boolean": bool, "bigint": int, "double precision": float}
 
 
@@ -179,7 +180,8 @@ def _keep(value: Any, data_type: DataType, name: str, keys: Keys) -> Any:
     if value is None or data_type.kind == "undefined":
         return value
     if data_type.kind == "text":
-        return json_text(value) if type(value) in (bool, list, dict) else _number_text(value, data_type)
+        is_spelled = type(value) in (bool, list, dict, Decimal)
+        return _ENCODER.encode(spell_non_finite(value)).decode() if is_spelled else convert_raw(value, data_type)
     if data_type.element is not None and type(value) is list:
         return [_keep(item, data_type.element, name, keys) for item in value]
     if data_type.kind == "object" and type(value) is dict:
@@ -194,7 +196,3 @@ def _keep(value: Any, data_type: DataType, name: str, keys: Keys) -> Any:
         return keep_value(value, data_type)
     except ValueChanged as changed:
         raise refusal(name, keys, value, data_type, changed.reason) from None
-
-
-def _number_text(value: Any, data_type: DataType) -> Any:
-    return str(value) if type(value) is Decimal else convert_raw(value, data_type)

@@ -37,6 +37,8 @@ _PATTERNS: Final = {
 _OTHER_ISO: Final = r"^\d{4}-?(\d\d-?\d\d|W\d\d-?\d)([T ]\d\d[\d:.,]*(Z|[+-]\d\d(:?\d\d)?)?)?$"
 _WEEK: Final = r"\d-?W\d\d(\D?$|[T ])"
 _FINER_THAN_MS: Final = r":\d\d[.,]\d{3}0*[1-9]"
+#: 192.168.100.200 would pass for a number with groups of thousands.
+_ADDRESS: Final = r"^\s*\d+(\.\d+){3}\s*$"
 _CHOICES: Final = {"decimal_separator": (",", "."), "date_order": ("dmy", "mdy", "ymd")}
 #: Values that are tried first, so that a reading that does not fit costs little.
 _FIRST_VALUES: Final = 16
@@ -75,6 +77,7 @@ class TextColumn:
             self._readings += (Reading(kind, option, choice) for choice in choices)
         self._takes_iso_only = is_json and "date_order" not in self._stated
         self._is_iso = True
+        self._are_addresses = True
         #: The first value of each sort that bears on the decision.
         self._samples: dict[str, str] = {}
         #: By decimal separator: the digits of the numbers, and whether double precision would change one.
@@ -112,6 +115,8 @@ class TextColumn:
             odd[kind] = odd[narrower] if narrower in odd and not len(odd[narrower]) else _unlike(values, kind)
         if DOUBLE in odd:
             self._note("point", odd.get(BIGINT, values), r"\.")
+            if self._are_addresses:
+                self._are_addresses = pc.all(pc.match_substring_regex(values, _ADDRESS)).as_py()
             self._note("comma", odd[DOUBLE], "[,\uff0c]")
         spelled = {one: _respell(one, values, odd[one.type]) for one in self._readings}
         self._readings = [one for one in self._readings if spelled[one] is not None]
@@ -158,8 +163,7 @@ class TextColumn:
                 f"has values like `{self._samples['point']}`, which are read as fractions; "
                 "say decimal_separator => ',' if the point groups thousands, or '.' if it does not"
             )
-        # Points alone are no proof of thousands: 192.168.100.200 and 1.100.200 look the same.
-        elif choice is not None and not is_stated and (len(types) > 1 or "comma" not in self._samples):
+        elif choice is not None and not is_stated and (len(types) > 1 or self._are_addresses):
             example = self._samples.get("comma") or self._samples.get("point", self.example)
             return Decision(doubt=_stays_text(example, f"decimal_separator => {_either(types)}"))
         kind = types[choice]
