@@ -30,6 +30,7 @@ from cratepy.model.types import (
 )
 from cratepy.sql.analyze.shared_operands import share_operands
 from cratepy.sql.analyze.storable import check_composite
+from cratepy.sql.analyze.time_comparisons import align_list_with_time
 from cratepy.sql.analyze.typing import cast_to, common, same_types, settled
 from cratepy.sql.parse import tree
 
@@ -79,7 +80,7 @@ def row_node(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
 
 def listed(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
     """The operand and the items of an IN list, all of one type; constants that fit take the type of a column."""
-    expressions = [a.analyze(node.operand), *(a.analyze(item) for item in node.items)]
+    expressions = align_list_with_time(a.context, a.analyze(node.operand), [a.analyze(item) for item in node.items])
     refuse_strangers(a, expressions, node, valid="(E, array(E))")
     operand, *items = same_types(a.context, expressions, keeps_column=True)
     return InList(operand, tuple(items))

@@ -10,6 +10,7 @@ from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.expressions import Expression, Parameter
 from cratepy.model.names import RelationName
 from cratepy.model.relations import Relation
+from cratepy.model.schema import TableDefinition
 from cratepy.model.session_settings import UNENFORCED
 from cratepy.model.types import UNDEFINED, DataType
 from cratepy.sql.analyze.catalog import CatalogView
@@ -57,6 +58,10 @@ class Context:
         #: The parameters that are the value of a column or key with a guessed type, and how often each one is named.
         self.guessed_parameters: set[int] = set()
         self.parameter_uses: dict[int, int] = {}
+        #: The ids of the floating point columns that were computed from the milliseconds of a time.
+        self.millisecond_ids: set[int] = set()
+        #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.
+        self.tables_with_conflicts: dict[str, TableDefinition] = {}
         self.notices: list[str] = []
         #: The names of a WITH that stands before an INSERT, UPDATE or DELETE.
         self.with_names: dict[str, WithBinding] = {}

@@ -70,6 +70,7 @@ from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.parts import attribute, field_node, slice_node, subscript_node
 from cratepy.sql.analyze.scope import Scope
 from cratepy.sql.analyze.shared_operands import share_operands
+from cratepy.sql.analyze.time_comparisons import align_with_time
 from cratepy.sql.analyze.typing import appendable, cast_to, common, comparable, filled_up, resolved, settled
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
@@ -261,7 +262,7 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
     if left.type != right.type:
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
             _refuse_unordered(a, operator, left, right, node)
-        left, right = comparable(a.context, left, right)
+        left, right = comparable(a.context, *align_with_time(a.context, left, right))
     return a.call(f"op_{operator}", [left, right], node)
 
 
@@ -303,7 +304,7 @@ def _is_truth(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expression:
 
 
 def _is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expression:
-    left, right = comparable(a.context, a.analyze(node.left), a.analyze(node.right))
+    left, right = comparable(a.context, *align_with_time(a.context, a.analyze(node.left), a.analyze(node.right)))
     return negated(a.call("op_is_distinct_from", [left, right], node), node.is_negated)
 
 
@@ -362,7 +363,7 @@ def _quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Expression:
         right = cast_to(a.context, right, array_of(left.type if left.type.kind != "undefined" else TEXT))
     if left.type.kind == "undefined" and right.type.element is not None:
         left = cast_to(a.context, left, right.type.element)
-    left, right = _aligned(a, left, right)
+    left, right = _aligned(a, *align_with_time(a.context, left, right))
     operator = node.operator.replace(" ", "_")
     if node.quantifier == "any" and operator.endswith("like") and _is_given(left):
         operator += "_either"

@@ -51,6 +51,7 @@ from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.queries import UNORDERED_KINDS, Result, ordinal, sort_key
 from cratepy.sql.analyze.scope import Scope, TableSource, WithBinding
 from cratepy.sql.analyze.tables import FromClause, analyze_from, with_applies
+from cratepy.sql.analyze.time_comparisons import note_milliseconds
 from cratepy.sql.analyze.typing import settled
 from cratepy.sql.analyze.walk import column_ids, key_of, nodes, outer_ids
 from cratepy.sql.parse import tree
@@ -344,6 +345,7 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
             if column is None:
                 column = Column(clauses.context.next_id(), _aggregate_name(expression), expression.type)
                 aggregate_columns[encoded] = column
+                note_milliseconds(clauses.context, column.id, expression)
                 aggregates.append(Item(column.id, column.name, expression))
             return column
         if isinstance(expression, Column) and expression.id not in late_ids:
@@ -441,6 +443,7 @@ def _projected(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> Re
         item_id = expression.id if isinstance(expression, Column) and expression.id not in taken else context.next_id()
         taken.add(item_id)
         items.append(Item(item_id, output.name, expression))
+        note_milliseconds(context, item_id, expression)
         by_key.setdefault(key_of(expression), Column(item_id, output.name, expression.type))
     columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
     if is_distinct:
@@ -503,6 +506,7 @@ def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
             if column is None:
                 column = Column(clauses.context.next_id(), expression.function, expression.type)
                 known[encoded] = column
+                note_milliseconds(clauses.context, column.id, expression)
                 windows.append(Item(column.id, column.name, expression))
             return column
         return map_parts(expression, replaced)

@@ -8,6 +8,7 @@ from cratepy.model.relations import Item, OutputColumn, Project, Relation
 from cratepy.model.types import BOOLEAN, DataType, array_of, common_type
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, negated
 from cratepy.sql.analyze.naming import output_name, printed
+from cratepy.sql.analyze.time_comparisons import align_with_time, note_milliseconds
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import tree
 
@@ -19,7 +20,9 @@ def analyze_subquery(
     match node:
         case tree.ScalarSubquery():
             relation, column = _single_column(a, node.query)
-            return _pending(a, "scalar", relation, output_name(node), column.type)
+            value = _pending(a, "scalar", relation, output_name(node), column.type)
+            note_milliseconds(a.context, value.id, Column(column.id, column.name, column.type))
+            return value
         case tree.ArraySubquery():
             relation, column = _single_column(a, node.query)
             return _pending(a, "array", relation, output_name(node), array_of(column.type))
@@ -41,12 +44,13 @@ def _compared(
     a: ExpressionAnalyzer, kind: str, operator: str, operand: Expression, query: tree.Query, name: str
 ) -> Expression:
     relation, column = _single_column(a, query)
-    target = common_type(operand.type, column.type)
+    operand, value = align_with_time(a.context, operand, Column(column.id, column.name, column.type))
+    target = common_type(operand.type, value.type)
     if operator in ("like", "ilike", "not like", "not ilike"):
         raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
     cast_operand = cast_to(a.context, operand, target)
     if column.type != target:
-        cast = cast_to(a.context, Column(column.id, column.name, column.type), target)
+        cast = cast_to(a.context, value, target)
         relation = Project(relation, (Item(a.context.next_id(), column.name, cast),))
     return _pending(a, kind, relation, name, BOOLEAN, operand=cast_operand, operator=f"op_{operator}")
 
@@ -76,7 +80,7 @@ def _pending(
     *,
     operand: Expression | None = None,
     operator: str | None = None,
-) -> Expression:
+) -> Column:
     column_id = a.context.next_id()
     a.applies.append(PendingApply(kind, relation, column_id, name, result, operand, operator))
     return Column(column_id, name, result)
