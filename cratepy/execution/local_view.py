@@ -97,6 +97,18 @@ class SessionEntry:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ConflictEntry:
+    """How many values this node has kept at a key of an object column, or in the object there, for one reason."""
+
+    table_uuid: str
+    column_oid: int
+    keys: tuple[str, ...]
+    reason: str
+    count: int
+    last_seen_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class JobProgress:
     """How far a COPY FROM is."""
 
@@ -164,6 +176,7 @@ class LocalView:
     #: The open shards of this node; ``shard.stats()`` gives their figures, ``state`` their routing.
     shards: Callable[[], Sequence[Shard]]
     sessions: Callable[[], Sequence[SessionEntry]] = no_entries
+    conflicts: Callable[[], Sequence[ConflictEntry]] = no_entries
     #: Where the node's shards are, for figures of that disk.
     data_path: str = "/"
     #: Job id → progress, for statements that tell.

@@ -405,6 +405,7 @@ class ExecutionService:
             operations_log=self._jobs.operations_log,
             shards=self._store.shards,
             sessions=self.sessions,
+            conflicts=self._writes.conflicts.entries,
             progress=self.progress,
             data_path=str(self._store.path),
             recoveries=self._replicator.recoveries,

@@ -476,9 +476,24 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
 
 
 def _object_part(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
-    if source is not None and source.kind != "undefined":
+    if source is not None and source.kind != "undefined" and (source == target or not _is_conflict(part, source)):
         return to_json_value(convert(part, source, target, is_implicit=is_implicit), target)
     return to_json_value(json_value_as(part, target, is_implicit=is_implicit), target)
+
+
+def _is_conflict(part: Any, declared: DataType) -> bool:
+    """Tell whether the value of a key is of another type than the key, which a table that keeps conflicts allows."""
+    if part is None:
+        return False
+    if declared.element is not None:
+        return not isinstance(part, list) or any(_is_conflict(item, declared.element) for item in part)
+    if declared.kind in _TEXTS:
+        return not isinstance(part, str)
+    if declared.kind == "boolean":
+        return not isinstance(part, bool)
+    if declared.kind in _INTEGERS or declared.kind in _TIMES:
+        return type(part) is not int
+    return declared.kind in _NUMBERS and isinstance(part, bool | list | dict)
 
 
 def to_json_value(value: Any, data_type: DataType) -> Any:

@@ -2,6 +2,7 @@
 
 An object is a ``dict``. ``subscript(object, name)`` is declared as undefined: the analyzer sets the call's type to the
 declared type of the part, and the value is converted to it. A part of an array of objects is the array of the parts.
+A third argument marks a key of a table that may hold conflicts: a value of another type is NULL then.
 """
 
 from __future__ import annotations
@@ -12,7 +13,9 @@ from typing import Any, Final
 from cratepy.functions.arrays import element_at
 from cratepy.functions.casts import json_value_as, to_json_value
 from cratepy.functions.list_kernels import elements_at
+from cratepy.functions.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.types import JSON_TEXT_KINDS, DataType
 
 
@@ -33,6 +36,11 @@ def _part(value: Any, name: str) -> Any:
 
 
 def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    if len(arguments) == 3:
+        depth = array_depth(arguments[0])
+        return lambda value, name, _: read_stored_value(
+            find_stored_value(value, (name,), 0 if depth else None, depth), result
+        )
     if arguments[0].kind == "array" and arguments[1].kind != "text":
         return element_at
     if arguments[0].kind == "record":

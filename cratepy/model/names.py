@@ -65,12 +65,15 @@ def check_column_name(name: str) -> None:
     _check_length(name)
 
 
-def check_key_name(name: str) -> None:
-    """Whether a key of a dynamic object may become a sub-column; any bracket is one too many. Raises InvalidColumnName."""
-    if "." in name:
-        raise InvalidColumnName(f'"{name}" contains a dot')
-    if "[" in name or "]" in name:
-        raise InvalidColumnName(f'"{name}" conflicts with subscript pattern, square brackets are not allowed')
+def check_key_name(name: str, *, has_older_nodes: bool = False) -> None:
+    """Raise InvalidColumnName if a key of a dynamic object cannot become a sub-column.
+
+    A key may hold any character, because a path quotes each of its keys.
+    """
+    if has_older_nodes and not set(name).isdisjoint(".[]"):
+        raise InvalidColumnName(
+            f'"{name}" contains a dot or a square bracket, and the cluster still has nodes of an older version'
+        )
     _check_length(name)
 
 

@@ -223,10 +223,21 @@ def _parts(data_type: DataType) -> int:
 
 def check_total_columns(definition: TableDefinition) -> None:
     """Raises SQLParseError if the table has more columns than its setting (default 1,000) allows."""
+    if total_columns(definition.columns) > allowed_columns(definition):
+        raise too_many_columns(definition)
+
+
+def allowed_columns(definition: TableDefinition) -> int:
+    """Return how many columns and sub-columns the table may have."""
     given = definition.settings.get("mapping.total_fields.limit")
-    allowed = given if isinstance(given, int) and not isinstance(given, bool) else TABLE_COLUMNS_MAX
-    if total_columns(definition.columns) > allowed:
-        raise SQLParseError(f"Limit of total columns [{allowed}] in table [{definition.name}] exceeded")
+    return given if isinstance(given, int) and not isinstance(given, bool) else TABLE_COLUMNS_MAX
+
+
+def too_many_columns(definition: TableDefinition) -> SQLParseError:
+    """Return the error for a column or key beyond the table's limit."""
+    return SQLParseError(
+        f"Limit of total columns [{allowed_columns(definition)}] in table [{definition.name}] exceeded"
+    )
 
 
 class ViewDefinition(msgspec.Struct, frozen=True, gc=False):

@@ -59,6 +59,7 @@ TABLE_READERS: Final[Mapping[str, str]] = {
     "blocks.write": "cratepy.model.table_blocks",
     "codec": "cratepy.storage.blocks",
     "column_policy": "cratepy.cluster.table_commands",
+    "mapping.keep_conflicts": "cratepy.model.kept_conflicts",
     "mapping.total_fields.limit": "cratepy.model.schema",
     "merge.compact_read_only": "cratepy.storage.blocks",
     "merge.scheduler.max_thread_count": "cratepy.storage.merger",

@@ -33,6 +33,7 @@ PER_NODE_TABLES: Final = frozenset(
         "jobs_metrics",
         "nodes",
         "node_checks",
+        "object_conflicts",
         "operations",
         "operations_log",
         "segments",

@@ -17,8 +17,8 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.errors import CrateError
-from cratepy.functions.casts import json_value_as
+from cratepy.functions.exact_values import EXACT_INTEGER_MAX
+from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, stored_type, to_arrow
 from cratepy.model.subcolumns import Subcolumn, is_subcolumn_source
@@ -50,9 +50,8 @@ _WIDE: Final = 64
 _SPARSE: Final = 0.2
 #: … as so many rows of a block show.
 _SAMPLE_ROWS: Final = 16
-#: Python types that are values of the kind as they are; whole numbers within 64 bits.
-_EXACT: Final[dict[str, type]] = {"bigint": int, "text": str, "boolean": bool, "double precision": float}
-_BIGINT_LIMIT: Final = 2**63
+#: An integer in JSON that a double may not hold.
+_LONG_INTEGER: Final = r"[:,\[]-?\d{16,}[,\]}]"
 #: The name of the object in what Arrow's reader parses.
 _ROOT: Final = "v"
 
@@ -163,7 +162,16 @@ def _by_arrow(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Arr
         inner = [_below(subcolumn, 0) for subcolumn in subcolumns]
         return _of_elements(objects, lambda texts: _by_arrow(texts, inner))
     root = _parsed_objects(objects, _Shape(subcolumns).arrow_type)
-    return [_leaf_array(root, subcolumn).cast(stored_type(subcolumn.type)) for subcolumn in subcolumns]
+    arrays = [_leaf_array(root, subcolumn).cast(stored_type(subcolumn.type)) for subcolumn in subcolumns]
+    if any(map(_has_large_doubles, arrays)) and pc.any(pc.match_substring_regex(objects, _LONG_INTEGER)).as_py():
+        raise ValueError("the reader may have rounded an integer")
+    return arrays
+
+
+def _has_large_doubles(array: pa.Array) -> bool:
+    while pa.types.is_list(array.type):
+        array = array.flatten()
+    return array.type == pa.float64() and (pc.max(pc.abs(array)).as_py() or 0) >= EXACT_INTEGER_MAX
 
 
 def _of_elements(lists: pa.Array, parts_of: Callable[[pa.Array], list[pa.Array]]) -> list[pa.Array]:
@@ -287,7 +295,7 @@ def _by_presence(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.
                 continue
             for place, below in wanted:
                 rows[place].append(row)
-                values[place].append(value if not below.path else _parts(value, below.path))
+                values[place].append(value if not below.path else find_stored_value(value, below.path, 0))
 
     decode = msgspec.json.decode
     for row, text in enumerate(objects.to_pylist()):
@@ -300,7 +308,7 @@ def _scattered(values: list[Any], rows: list[int], count: int, data_type: DataTy
     """The values at these rows of a column, all else NULL."""
     if not values:
         return pa.nulls(count, stored_type(data_type))
-    array = to_arrow([_converted(value, data_type) for value in values], data_type, at_rest=True)
+    array = to_arrow([read_stored_value(value, data_type) for value in values], data_type, at_rest=True)
     if len(rows) == count:
         return array
     places: np.ndarray = np.zeros(count, dtype=np.int32)
@@ -311,32 +319,8 @@ def _scattered(values: list[Any], rows: list[int], count: int, data_type: DataTy
 
 
 def _value(value: Any, subcolumn: Subcolumn) -> Any:
-    """The subcolumn in a decoded object; NULL where what is there is not of its type (a subscript would be an error)."""
-    return _converted(_parts(value, subcolumn.path), subcolumn.type)
-
-
-def _converted(value: Any, data_type: DataType) -> Any:
-    if (
-        type(value) is _EXACT.get(data_type.kind)
-        and -_BIGINT_LIMIT <= (value if type(value) is int else 0) < _BIGINT_LIMIT
-    ):
-        return value
-    try:
-        return json_value_as(value, data_type)
-    except CrateError:
-        return None
-
-
-def _parts(value: Any, path: Sequence[str]) -> Any:
-    for key in path:
-        value = _part(value, key)
-    return value
-
-
-def _part(value: Any, key: str) -> Any:
-    if isinstance(value, list):
-        return [None if item is None else _part(item, key) for item in value]
-    return value.get(key) if isinstance(value, dict) else None
+    """Return the sub-column in a decoded object; NULL where the object has a value of another type."""
+    return read_stored_value(find_stored_value(value, subcolumn.path, subcolumn.array_at), subcolumn.type)
 
 
 #: For tests: both ways must give the same.

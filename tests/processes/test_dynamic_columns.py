@@ -163,8 +163,6 @@ def objects(node: Node) -> Node:
         ("i", nested(101), 40000, "nested deeper than 100"),
         ("d", {"k": [[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[1]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]}, 40000, "nested deeper than 32"),
         ("d", {f"c{i}": i for i in range(2_000)}, 4000, "Limit of total columns [1000]"),
-        ("d", {"a.b": 1}, 4008, '"a.b" contains a dot'),
-        ("d", {"x['y']": 1}, 4008, "square brackets are not allowed"),
         ("d", {"k" * 300: 1}, 4008, "longer than 255 bytes"),
         ("s", {"b": 1}, 4000, "Cannot add column `b` to strict object `s`"),
         ("s", {"a": 2**40}, 4000, "Cannot cast value `1099511627776`"),

@@ -28,6 +28,7 @@ def node(tmp_path_factory):
         "dialects",
         "vectors",
         "blobs",
+        "logs",
     ],
 )
 def test_the_statements_of_a_page_run(node, page):

@@ -22,6 +22,7 @@ from cratepy.errors import (
     ShardUnavailable,
     SQLParseError,
     StaleRouting,
+    UnsupportedFeature,
     VersionConflict,
 )
 from cratepy.execution.distributed import messages
@@ -29,6 +30,7 @@ from cratepy.execution.distributed.messages import Killed, KillJobs
 from cratepy.execution.engine.constants import constant_values
 from cratepy.execution.jobs import REPLICATION, JobRegistry
 from cratepy.execution.results import UNKNOWN_ROWS, Result
+from cratepy.execution.writes.growth import has_older_nodes
 from cratepy.model.commands import (
     AbortSnapshot,
     AddColumns,
@@ -86,6 +88,7 @@ from cratepy.model.commands import (
     SwapTables,
     SyncSubscription,
 )
+from cratepy.model.kept_conflicts import KEEP_CONFLICTS
 from cratepy.model.partitions import tables_with_shards
 from cratepy.model.plan import (
     ChainPlan,
@@ -130,6 +133,7 @@ async def run_command(command: Command, cluster: ClusterService) -> Result:
     StaleRouting: it was made for a version of the table that is over; it is to be made again.
     """
     before = cluster.state
+    _check_known_to_all_nodes(command, cluster)
     if isinstance(command, SwapTables) and command.active_shards:
         await _wait_active(command, cluster)
     try:
@@ -141,6 +145,16 @@ async def run_command(command: Command, cluster: ClusterService) -> Result:
     if isinstance(command, CreateTable) and command.definition.uuid in after.tables:
         await _wait_started(command.definition.uuid, cluster)
     return Result(rowcount=affected(command, before, after), warnings=_warnings(command, after))
+
+
+def _check_known_to_all_nodes(command: Command, cluster: ClusterService) -> None:
+    """Refuse to keep conflicts while a node would cast them to the types of their keys."""
+    if isinstance(command, CreateTable):
+        is_set = KEEP_CONFLICTS in command.definition.settings
+    else:
+        is_set = isinstance(command, AlterTableSettings) and command.settings.get(KEEP_CONFLICTS) is not None
+    if is_set and has_older_nodes(cluster):
+        raise UnsupportedFeature(f'"{KEEP_CONFLICTS}" cannot be set while the cluster has nodes of an older version')
 
 
 async def _wait_active(command: SwapTables, cluster: ClusterService) -> None:

@@ -17,6 +17,7 @@ from cratepy.execution.system import (
     foreign,
     information_schema,
     mirror_tables,
+    object_conflicts,
     pg_catalog,
     pg_sequences,
     pg_session,
@@ -55,6 +56,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
         ("sys", sys_node.PROVIDERS),
         ("sys", checks.PROVIDERS),
         ("sys", snapshots.PROVIDERS),
+        ("sys", object_conflicts.PROVIDERS),
         ("sys", summits.PROVIDERS),
         ("sys", mirror_tables.SYS),
     )

@@ -27,7 +27,7 @@ from cratepy.execution.writes.values import column_of_values
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.arrow import from_arrow
 from cratepy.model.expressions import Cast, Column, Expression, Literal, Parameter, SubqueryValue
-from cratepy.model.guesses import is_guessed_at, takes_raw_values
+from cratepy.model.guesses import is_guessed_at, takes_raw_values, types_by_keys
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
 from cratepy.model.types import DataType, is_open
@@ -106,11 +106,31 @@ def changed_rows(
         coerce_column(block, name, _with_parts(block, name, sets), None, grown, is_raw=True)
     if grown:
         return block, grown
+    if block.conflicts:
+        _forget_earlier_conflicts(block, changes)
     add_generated(block, changes.generated, {item.name for item in changes.assignments}, engine, context)
     check_columns(block)
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
     find_cut_fractions(changes.returning, block.columns, layout, block.errors)
     return block, grown
+
+
+def _forget_earlier_conflicts(block: RowBlock, changes: Changes) -> None:
+    """Keep only the conflicts in what the statement assigns. The others were counted when they were written."""
+    targets = [target_of(item.name, block.layout) for item in changes.assignments]
+    paths = [(one.column, *(step for step in one.path if isinstance(step, str))) for one in targets]
+
+    def is_assigned(found: tuple[str, ...], reason: str) -> bool:
+        # A key without a sub-column is noted under its object.
+        return any(
+            found[: len(path)] == path or (reason != "other type" and found == path[:-1] and not is_typed(path))
+            for path in paths
+        )
+
+    def is_typed(path: tuple[str, ...]) -> bool:
+        return any(keys == path[1:] for keys, _ in types_by_keys(block.layout.column(path[0]).type))
+
+    block.conflicts = {key: rows for key, rows in block.conflicts.items() if is_assigned((key[0], *key[1]), key[2])}
 
 
 def _new_values(

@@ -21,6 +21,7 @@ from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUn
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.coercion import coerce_column
+from cratepy.execution.writes.conflicts import ConflictCounts
 from cratepy.execution.writes.growth import SchemaGrowth, definition_of, has_older_nodes, make_partitions
 from cratepy.execution.writes.identity import place_rows
 from cratepy.execution.writes.layout import Layouts, TableLayout
@@ -75,6 +76,7 @@ class BlockWriter:
         updater: Updater,
         layouts: Layouts,
         growth: SchemaGrowth,
+        conflicts: ConflictCounts,
         sequences: Sequences | None,
     ) -> None:
         self._cluster = cluster
@@ -84,6 +86,7 @@ class BlockWriter:
         self._updater = updater
         self._layouts = layouts
         self._growth = growth
+        self._conflicts = conflicts
         self._sequences = sequences
         self.ids = IdMaker(clock)
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
@@ -272,6 +275,8 @@ class BlockWriter:
                     program, block, batch, ids, shards, places, duplicates, context, outcome, wants_rows
                 )
             if not gone and not dropped:
+                if block.conflicts:
+                    self._conflicts.add(block, outcome.errors.keys() | outcome.skipped)
                 return outcome
             if dropped:
                 # Their partition was dropped before they were written: they begin a new one.

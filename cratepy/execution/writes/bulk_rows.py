@@ -43,15 +43,19 @@ def bulk_columns(
     parameter_rows: Sequence[Sequence[Any]],
     engine: Engine,
     context: StatementContext,
+    refused: dict[int, CrateError],
 ) -> tuple[list[TargetValues], dict[int, CrateError]]:
-    """The target columns of the rows that all parameter rows make, and the rows with a value that cannot be converted."""
+    """Return the target columns of all rows of parameters, and the rows with a value that cannot be converted.
+
+    A row with an object that cannot be cast is added to ``refused`` instead: it never fails the whole request.
+    """
     given, items = columns_of_rows(parameter_rows), len(parameter_rows)
     _check_parameters([expression for row in plan.rows or () for expression in row], len(given))
     if plan.columns_data is not None:
         return [list(values) * items for values in plan.columns_data], {}
     assert plan.rows is not None
     width = len(plan.rows)
-    bulk = _Bulk(given, items, engine, context, {})
+    bulk = _Bulk(given, items, engine, context, {}, {})
     raw = raw_targets(plan, layout)
     # Objects and the values of guessed columns are lists, which are fitted to their types later.
     rows = [
@@ -61,6 +65,7 @@ def bulk_columns(
         ]
         for row in plan.rows
     ]
+    refused.update({item * width: error for item, error in bulk.refused.items()})
     errors = {item * width: error for item, error in bulk.errors.items()}
     if width == 1:
         return rows[0], errors
@@ -92,7 +97,8 @@ def bulk_values(
 
     The result of an expression is a list of raw values where ``are_raw`` says so, and otherwise an array of its type.
     """
-    bulk = _Bulk(columns_of_rows(parameter_rows), len(parameter_rows), engine, context, {})
+    errors: dict[int, CrateError] = {}
+    bulk = _Bulk(columns_of_rows(parameter_rows), len(parameter_rows), engine, context, errors, errors)
     _check_parameters(expressions, len(bulk.given))
     arrays: list[TargetValues] = []
     for expression, is_raw in zip(expressions, are_raw, strict=True):
@@ -115,6 +121,8 @@ class _Bulk:
     engine: Engine
     context: StatementContext
     errors: dict[int, CrateError]
+    #: The rows with an object that cannot be cast.
+    refused: dict[int, CrateError]
 
     def column(self, expression: Expression, data_type: DataType) -> TargetValues:
         """An expression for a column of the type, for all rows of parameters."""
@@ -131,6 +139,9 @@ class _Bulk:
                 inner, data_type
             ):
                 return column_of_raw_values(self.given[inner.index], data_type, self.errors)
+            case Cast(Parameter()) if holds_objects(data_type):
+                array = _Bulk(self.given, self.count, self.engine, self.context, self.refused, {})._computed(expression)
+                return from_arrow(array, expression.type)
             case _:
                 array = self._computed(expression)
                 return from_arrow(array, expression.type) if holds_objects(data_type) else at_rest(array, data_type)

@@ -18,7 +18,7 @@ from cratepy.execution.writes.row_block import RowBlock, TargetValues, json_text
 from cratepy.execution.writes.values import at_rest, column_of_raw_values, column_of_values
 from cratepy.model.arrow import from_arrow
 from cratepy.model.names import check_column_name
-from cratepy.model.schema import SYSTEM_COLUMNS
+from cratepy.model.schema import SYSTEM_COLUMNS, too_many_columns
 from cratepy.model.types import UNDEFINED, DataType, innermost, is_open
 
 
@@ -41,7 +41,7 @@ def coerce_column(
     if column is not None and holds_objects(column.type):
         objects = values if isinstance(values, list) else from_arrow(values, told or column.type)
         fitted, data_type = fit_objects(
-            objects, name=name, data_type=column.type, errors=block.errors, guesses=Guesses(name, block)
+            objects, name=name, data_type=column.type, errors=block.errors, guesses=Guesses(name, block), block=block
         )
         is_text = column.type.kind == "object"
         block.columns[column.oid] = json_texts(fitted) if is_text else column_of_values(fitted, column.type)
@@ -81,15 +81,21 @@ def _cast_column(
 
 def _type_of_new(block: RowBlock, name: str, values: list[Any], told: DataType) -> DataType:
     """The type of a column that the table does not have; undefined if no row has a value."""
-    if block.layout.find(name) is None:
+    is_new = block.layout.find(name) is None
+    if is_new:
         if block.layout.definition.column_policy == "strict":
             raise ColumnUnknown(f"Column {name} unknown")
         check_column_name(name)
         if name in SYSTEM_COLUMNS:
             raise InvalidColumnName(f'"{name}" conflicts with system column')
-    if all(value is None or row in block.errors for row, value in enumerate(values)):
+    rows = [row for row, value in enumerate(values) if value is not None and row not in block.errors]
+    if not rows:
+        return UNDEFINED
+    if is_new and not block.reserve_column():
+        block.errors.update(dict.fromkeys(rows, too_many_columns(block.layout.definition)))
         return UNDEFINED
     element = innermost(told)
     if element.kind in ("undefined", "object") or (element.kind == "numeric" and element.precision is None):
-        return guess_type(values, name=name, errors=block.errors)
+        found = guess_type(values, name=name, errors=block.errors, block=block)
+        return UNDEFINED if all(row in block.errors for row in rows) else found
     return told

@@ -13,7 +13,15 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.transport import Transport
-from cratepy.errors import ColumnValidation, CrateError, PeerUnavailable, RelationUnknown, RequestTimeout, StaleRouting
+from cratepy.errors import (
+    ColumnValidation,
+    CrateError,
+    PeerUnavailable,
+    RelationUnknown,
+    RequestTimeout,
+    SQLParseError,
+    StaleRouting,
+)
 from cratepy.execution.writes.requests import LARGE_INTEGERS, LargeIntegers
 from cratepy.model.commands import AddColumns, CreatePartitions, NewPartition
 from cratepy.model.guesses import find_widened
@@ -156,7 +164,7 @@ async def grow(
     )
     try:
         state = await cluster.submit(command)
-    except ColumnValidation:
+    except (ColumnValidation, SQLParseError):  # The second means that other writers have used up the limit on columns.
         newest = definition_of(cluster, definition.uuid, definition.name)
         if newest.version == definition.version:
             raise

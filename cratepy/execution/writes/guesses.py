@@ -84,6 +84,13 @@ class Guesses:
         if self._block is not None and not self._block.has_older_nodes:
             self._block.large_integers.add((self._name, keys))
 
+    def forget_large(self, keys: Keys) -> None:
+        """Forget the large integers at and below a new key that is not added after all."""
+        for inner in [one for one in self._large if one[: len(keys)] == keys]:
+            self._large.discard(inner)
+            if self._block is not None:
+                self._block.large_integers.discard((self._name, inner))
+
     def _find_obstacle(self, keys: Keys) -> str | None:
         if keys in self._large:
             return "it has held an integer that is too large for double precision"

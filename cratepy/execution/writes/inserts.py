@@ -244,7 +244,7 @@ class Inserter:
     ) -> list[TargetValues]:
         """The target columns; the first value that cannot be converted is an error, or one of its row."""
         layout = self._layout(plan)
-        columns, errors = bulk_columns(plan, layout, parameter_rows, self._engine, context)
+        columns, errors = bulk_columns(plan, layout, parameter_rows, self._engine, context, refused)
         if errors and not keeps_errors:
             raise first_error(errors)
         refused.update(errors)

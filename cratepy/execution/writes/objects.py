@@ -1,7 +1,8 @@
 """Fits objects to their columns: casts parts to their declared types, and treats unknown keys by the object's policy.
 
 A dynamic object with new keys gives its column a type with more fields, for which the caller asks the master before it writes. STRICT
-objects refuse unknown keys, IGNORED ones keep them as they are.
+objects refuse unknown keys, IGNORED ones keep them as they are. A refused row adds no key. A table with
+``mapping.keep_conflicts`` keeps a value that no sub-column can hold in the JSON, and does not refuse its row.
 
 Types of new keys: integers bigint, other numbers double precision, text, boolean, objects dynamic, arrays of these; a key
 that only ever was NULL or ``[]`` is of type undefined (or an array of it) until a value tells. New columns of a dynamic
@@ -18,15 +19,19 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import BadRequest, ConversionError, CrateError, SQLParseError
+from cratepy.errors import BadRequest, ConversionError, CrateError, InvalidColumnName, SQLParseError
 from cratepy.execution.writes.guesses import Guesses
+from cratepy.execution.writes.row_block import RowBlock
 from cratepy.execution.writes.values import convert_raw
-from cratepy.functions.casts import plain_text
+from cratepy.functions.casts import json_value_as, plain_text
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX, ValueChanged, keep_value, refusal
+from cratepy.functions.operators import array_depth
+from cratepy.functions.stored_keys import read_stored_value
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.arrow import spell_non_finite
+from cratepy.model.kept_conflicts import keeps_conflicts
 from cratepy.model.names import check_key_name
-from cratepy.model.schema import Keys
+from cratepy.model.schema import Keys, too_many_columns
 from cratepy.model.types import (
     BIGINT,
     BOOLEAN,
@@ -49,6 +54,8 @@ _NEW_TYPES: Final[dict[type, DataType]] = {int: BIGINT, float: DOUBLE, Decimal: 
 _NUMERIC_DIGITS: Final = 38
 _NUMERIC_SCALE: Final = 18
 _BIGINT_LIMIT: Final = 2**63
+#: Segments take the strings or numbers of these kinds without a check, so an invalid one cannot be kept.
+_UNCHECKED_KINDS: Final = frozenset({"ip", "uuid", "real"})
 _EXACT: Final[dict[str, tuple[type, int]]] = {
     **{kind: (int, high + 1) for kind, (_, high) in INTEGER_RANGES.items() if kind not in ("date", "regclass")},
     "double precision": (float, 0),
@@ -90,6 +97,10 @@ class _Mismatch(Exception):
     """A part does not fit; told with the name of the outermost part, as CrateDB does."""
 
 
+class _NoRoom(Exception):
+    """A table that keeps conflicts has reached its limit on columns."""
+
+
 def holds_objects(data_type: DataType) -> bool:
     """Whether values of the type are checked here: objects and arrays of them."""
     while data_type.kind == "array":
@@ -99,15 +110,22 @@ def holds_objects(data_type: DataType) -> bool:
 
 
 def fit_objects(
-    values: list[Any], *, name: str, data_type: DataType, errors: dict[int, CrateError], guesses: Guesses | None = None
+    values: list[Any],
+    *,
+    name: str,
+    data_type: DataType,
+    errors: dict[int, CrateError],
+    guesses: Guesses | None = None,
+    block: RowBlock | None = None,
 ) -> tuple[list[Any], DataType]:
     """Return the values fitted to the column's type, and the type with their new keys and the keys that they widen.
 
     The type is the same object if nothing has changed. Without ``guesses`` the column is new: all its keys are guessed.
+    The ``block`` of the values brings the table's limit on columns and its setting for conflicts.
     """
     guesses = guesses or Guesses(name)
     shape = _shape(data_type, (), guesses)
-    fitter = _Fitter(name, guesses)
+    fitter = _Fitter(name, guesses, block)
     fitted: list[Any] = []
     for row, value in enumerate(values):
         if value is None or row in errors:
@@ -115,16 +133,22 @@ def fit_objects(
             continue
         try:
             fitted.append(fitter.fit_column(value, shape))
-        except CrateError as error:
-            errors[row] = error
+        except (CrateError, _Mismatch) as error:
+            if isinstance(error, _Mismatch):
+                errors[row] = ConversionError(f"Cannot cast value `{plain_text(value)}` to type `{data_type.name}`")
+            else:
+                errors[row] = error
             fitted.append(None)
-        except _Mismatch:
-            errors[row] = ConversionError(f"Cannot cast value `{plain_text(value)}` to type `{data_type.name}`")
-            fitted.append(None)
-    return fitted, _grown(shape, data_type) if fitter.has_new_parts else data_type
+            fitter.undo()
+        if fitter.new_keys or fitter.conflicts:
+            fitter.finish_row(row)
+    grown = _grown(shape, data_type) if fitter.has_new_parts else data_type
+    return fitted, data_type if grown == data_type else grown
 
 
-def guess_type(values: list[Any], *, name: str, errors: dict[int, CrateError]) -> DataType:
+def guess_type(
+    values: list[Any], *, name: str, errors: dict[int, CrateError], block: RowBlock | None = None
+) -> DataType:
     """The type of a column that is new with these values; undefined if they are all NULL.
 
     The first value counts, except that whole numbers become double precision beside others, so that none loses its
@@ -153,7 +177,7 @@ def guess_type(values: list[Any], *, name: str, errors: dict[int, CrateError]) -
             errors[row] = error
     data_type = _grown(shape, None)
     if holds_objects(data_type):
-        data_type = fit_objects(values, name=name, data_type=data_type, errors=errors)[1]
+        data_type = fit_objects(values, name=name, data_type=data_type, errors=errors, block=block)[1]
     return data_type
 
 
@@ -182,10 +206,38 @@ def _widened(known: _Shape, new: _Shape) -> _Shape:
 
 
 class _Fitter:
-    def __init__(self, name: str, guesses: Guesses) -> None:
+    def __init__(self, name: str, guesses: Guesses, block: RowBlock | None = None) -> None:
         self._name = name
         self._guesses = guesses
+        self._block = block
+        self._has_older_nodes = block is not None and block.has_older_nodes
+        self._keeps = block is not None and keeps_conflicts(block.layout.definition) and not self._has_older_nodes
         self.has_new_parts = False
+        #: The keys to which the current row gives a type: the object, the key, and its shape before, if it had one.
+        self.new_keys: list[tuple[_Object, str, _Shape | None]] = []
+        #: Where the current row has a value that is kept without a sub-column, and why.
+        self.conflicts: list[tuple[Keys, str]] = []
+
+    def finish_row(self, row: int) -> None:
+        """Make the new keys of the current row final, and note its conflicts in the block."""
+        if self._block is not None:
+            for keys, reason in self.conflicts:
+                self._block.conflicts.setdefault((self._name, keys, reason), []).append(row)
+        self.new_keys.clear()
+        self.conflicts.clear()
+
+    def undo(self, keys_before: int = 0, conflicts_before: int = 0) -> None:
+        """Take back the new keys and the conflicts of the current row, except for so many first ones."""
+        del self.conflicts[conflicts_before:]
+        while len(self.new_keys) > keys_before:
+            owner, key, before = self.new_keys.pop()
+            self._guesses.forget_large((*owner.keys, key))
+            if before is not None:
+                owner.parts[key] = before
+                continue
+            owner.parts.pop(key, None)
+            if self._block is not None:
+                self._block.release_column()
 
     def fit_column(self, value: Any, shape: _Shape) -> Any:
         """A whole value of the column: the only place that names the outermost part in the message."""
@@ -204,6 +256,31 @@ class _Fitter:
     def _fit_object(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
         if depth > limits.OBJECT_DEPTH_MAX:
             raise self._too_deep()
+        if not self._keeps:
+            return self._fit_keys(value, shape, path, depth=depth)
+        return {key: self._fit_or_keep(key, part, shape, path, depth=depth) for key, part in value.items()}
+
+    def _fit_or_keep(self, key: str, part: Any, shape: _Object, path: str, *, depth: int) -> Any:
+        """Return the fitted value of one key. If it does not fit, return it as it is and note the conflict."""
+        single = {key: part}
+        if _fits_as_it_is(single, shape):
+            return part
+        before = len(self.new_keys), len(self.conflicts)
+        try:
+            return self._fit_keys(single, shape, path, depth=depth)[key]
+        except _NoRoom:
+            self.undo(*before)
+            self.conflicts.append((shape.keys, "field limit"))
+            return self._ignored(part, depth)
+        except (ConversionError, InvalidColumnName, _Mismatch):
+            self.undo(*before)
+            known, kept = shape.parts.get(key), self._ignored(part, depth)
+            if known is not None and not _reads_as_null(kept, _grown(known, None)):
+                raise
+            self.conflicts.append((shape.keys, "no type") if known is None else ((*shape.keys, key), "other type"))
+            return kept
+
+    def _fit_keys(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
         fitted: dict[str, Any] = {}
         for key, part in value.items():
             known = shape.parts.get(key)
@@ -236,9 +313,18 @@ class _Fitter:
         if is_new and shape.policy == "ignored":
             return self._ignored(part, depth)
         if is_new:
-            check_key_name(key)
+            check_key_name(key, has_older_nodes=self._has_older_nodes)
+            if self._block is not None and not self._block.reserve_column():
+                raise _NoRoom if self._keeps else too_many_columns(self._block.layout.definition)
+        self.new_keys.append((shape, key, shape.parts.get(key)))
         keys = (*shape.keys, key)
         told = UNDEFINED if part is None else _grown(self.shape_of(part), None)
+        before = shape.parts.get(key)
+        if type(before) is DataType and array_depth(told) < array_depth(before):
+            # The key has held only empty arrays so far.
+            if not is_open(told):
+                raise refusal(self._name, keys, part, before, "the value is of another type")
+            told = before
         found: _Shape = told
         fitted = part
         if holds_objects(told):
@@ -303,6 +389,8 @@ class _Fitter:
                     return value if type(value) is not float else spell_non_finite(value)
                 try:
                     fitted = convert_raw(value, shape)
+                    if self._keeps and innermost(shape).length is not None:
+                        json_value_as(fitted, shape, is_implicit=True)  # No cast of the plan has checked the length.
                     if shape.kind == "numeric" and type(value) is int:
                         return value  # JSON has whole numbers of any size.
                     if shape == LONG_INTEGER:
@@ -327,6 +415,14 @@ class _Fitter:
         if found is None:
             raise _Mismatch
         return LONG_INTEGER if found == BIGINT and _is_long(value) else found
+
+
+def _reads_as_null(kept: Any, data_type: DataType) -> bool:
+    """Tell whether the sub-column of a kept value is NULL. If it showed the value changed, the row is refused."""
+    if is_open(data_type):
+        return True
+    stored = msgspec.json.decode(msgspec.json.encode(kept))
+    return innermost(data_type).kind not in _UNCHECKED_KINDS and read_stored_value(stored, data_type) is None
 
 
 def _as_integers(value: Any) -> Any:

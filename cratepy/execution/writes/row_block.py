@@ -16,7 +16,7 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.model.partitions import PartitionValues
-from cratepy.model.schema import Keys
+from cratepy.model.schema import Keys, allowed_columns, total_columns
 from cratepy.records import dataclass
 
 #: The values of one target column: SQL values, or an array in flight or at rest.
@@ -51,6 +51,24 @@ class RowBlock:
     has_older_nodes: bool = False
     #: The guessed integers, by column name, that get their first value beyond 2**53 from these rows.
     large_integers: set[tuple[str, Keys]] = field(default_factory=set)
+    #: The rows with a value that was kept without a sub-column, by column name, keys and reason.
+    conflicts: dict[tuple[str, Keys, str], list[int]] = field(default_factory=dict)
+    #: How many more columns and keys the table may get; None until a row brings a new one.
+    _free_columns: int | None = None
+
+    def reserve_column(self) -> bool:
+        """Count one more column or key against the table's limit. Return False if the limit has been reached."""
+        if self._free_columns is None:
+            self._free_columns = allowed_columns(self.layout.definition) - total_columns(self.layout.columns)
+        if self._free_columns <= 0:
+            return False
+        self._free_columns -= 1
+        return True
+
+    def release_column(self) -> None:
+        """Take back one :meth:`reserve_column`."""
+        assert self._free_columns is not None
+        self._free_columns += 1
 
     def good_rows(self) -> np.ndarray[Any, np.dtype[np.int64]] | None:
         """The places of the rows without an error; None if all are good."""

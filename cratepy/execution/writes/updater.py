@@ -32,6 +32,7 @@ from cratepy.execution.access.row_reader import Row, RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.assignments import changed_rows
 from cratepy.execution.writes.column_changes import column_conflict
+from cratepy.execution.writes.conflicts import ConflictCounts
 from cratepy.execution.writes.growth import SchemaGrowth, definition_of, has_older_nodes
 from cratepy.execution.writes.layout import Layouts, TableLayout
 from cratepy.execution.writes.parts import RowWrites
@@ -125,6 +126,7 @@ class Updater:
         reader: RowReader,
         layouts: Layouts,
         growth: SchemaGrowth,
+        conflicts: ConflictCounts,
     ) -> None:
         self._cluster = cluster
         self._engine = engine
@@ -132,6 +134,7 @@ class Updater:
         self._reader = reader
         self._layouts = layouts
         self._growth = growth
+        self._conflict_counts = conflicts
 
     async def update(
         self,
@@ -201,6 +204,9 @@ class Updater:
                 if good is not None:
                     batch, found = batch.take(pa.array(good)), found.kept(keep)
                 conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
+                if block.conflicts:
+                    written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
+                    self._conflict_counts.add(block, set(range(block.count)) - written)
                 stuck_rounds = (
                     0 if len(conflicts) < len(keep) else _counted(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
                 )

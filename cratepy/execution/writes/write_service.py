@@ -46,6 +46,7 @@ from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.begun import BegunWrite
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.changes import Changer
+from cratepy.execution.writes.conflicts import ConflictCounts
 from cratepy.execution.writes.growth import SchemaGrowth
 from cratepy.execution.writes.inserts import Inserter, RunQuery
 from cratepy.execution.writes.layout import Layouts
@@ -118,8 +119,15 @@ class WriteService:
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
         self._growth = SchemaGrowth(cluster=cluster, store=store, transport=self._transport)
+        self.conflicts = ConflictCounts(cluster, clock)
         updater = Updater(
-            cluster=cluster, engine=engine, router=router, reader=reader, layouts=layouts, growth=self._growth
+            cluster=cluster,
+            engine=engine,
+            router=router,
+            reader=reader,
+            layouts=layouts,
+            growth=self._growth,
+            conflicts=self.conflicts,
         )
         blocks = BlockWriter(
             cluster=cluster,
@@ -129,6 +137,7 @@ class WriteService:
             updater=updater,
             layouts=layouts,
             growth=self._growth,
+            conflicts=self.conflicts,
             sequences=sequences,
         )
         key_reads = KeyReads(cluster=cluster, store=store, engine=engine, workers=Workers())

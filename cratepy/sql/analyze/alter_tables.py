@@ -19,6 +19,7 @@ from cratepy.model.commands import (
     RerouteShard,
     SwapTables,
 )
+from cratepy.model.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
 from cratepy.model.names import RelationName, check_column_name, check_relation_name
 from cratepy.model.plan import ConstraintPlan, NoOperationPlan, ResizePlan
 from cratepy.model.schema import NEW_COLUMN_IDS, CheckConstraint, ColumnDefinition, TableDefinition, ViewDefinition
@@ -104,6 +105,10 @@ def _change_settings(
         check_changeable(name, table)
         if (partition or node.is_only) and name.startswith("retention."):
             raise SQLParseError(f'"{name}" holds for a whole table; "blocks.read_only" keeps a single partition')
+    if KEEP_CONFLICTS in settings and (partition or node.is_only):
+        raise SQLParseError(f'"{KEEP_CONFLICTS}" holds for a whole table')
+    if KEEP_CONFLICTS in node.names and may_hold_conflicts(table):
+        settings[KEEP_CONFLICTS] = False
     command = AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)
     if "number_of_shards" not in settings:
         return command

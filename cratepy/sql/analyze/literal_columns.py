@@ -14,6 +14,7 @@ from cratepy.functions.casts import convert
 from cratepy.functions.parsing import plain_timestamp
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.guesses import declared_type, takes_raw_values
+from cratepy.model.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.schema import TableDefinition
 from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, TEXT, DataType
 from cratepy.sql.analyze.context import Context
@@ -39,7 +40,8 @@ def literal_columns(
         if column is None or takes_raw_values(column):
             columns.append(_raw_column(values, kinds, kind))
         else:
-            columns.append(_column(values, kinds, declared_type(column, kind)))
+            declared = without_keys(kind) if keeps_conflicts(table) else declared_type(column, kind)
+            columns.append(_column(values, kinds, declared))
     return tuple(columns)
 
 

@@ -16,8 +16,10 @@ from cratepy.model.expressions import (
     Literal,
     OuterColumn,
 )
+from cratepy.model.guesses import types_by_keys
 from cratepy.model.types import (
     ANY_JSON,
+    BOOLEAN,
     INT2VECTOR,
     INTEGER,
     TEXT,
@@ -138,20 +140,36 @@ def _part_of(a: ExpressionAnalyzer, base: Expression, index: Expression, node: N
             element, depth = element.element, depth + 1
         if element.kind == "object":
             part = _declared_part(a, element, str(index.value), base, node)
+            arguments = _key_arguments(a, base, index, part)
             for _ in range(depth):
                 part = array_of(part)
-            return Call("subscript", (base, index), part)
+            return Call("subscript", arguments, part)
         raise _no_part(a, f"ARRAY({element.name.upper()})", str(index.value), base, node)
     if kind in ("object", "undefined") and index.type.kind == "text":
         part = UNDEFINED
         if kind == "object" and isinstance(index, Literal):
             part = _declared_part(a, base.type, str(index.value), base, node)
-        return Call("subscript", (base, index), part)
+        return Call("subscript", _key_arguments(a, base, index, part), part)
     if base.type == INT2VECTOR:
         index = a.call("op_+", [index, Literal(1, INTEGER)], node)
     if base.type == ANY_JSON:
         base = cast_to(a.context, base, array_of(ANY_JSON))
     return a.call("subscript", [base, index], node)
+
+
+def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, part: DataType) -> tuple[Expression, ...]:
+    """Return the arguments of a subscript by key, with a third one if the key may hold a value of another type.
+
+    An object can reach the subscript through views, subqueries and functions. It is therefore recognized by the name
+    and the type of the key, among the tables of the statement that may hold conflicts.
+    """
+    tables = a.context.tables_with_conflicts.values()
+    if not tables or not isinstance(key, Literal) or part.kind == "undefined":
+        return base, key
+    typed_keys = (found for table in tables for column in table.columns for found in types_by_keys(column.type))
+    if any(keys and keys[-1] == key.value and kind.kind == part.kind for keys, kind in typed_keys):
+        return base, key, Literal(True, BOOLEAN)
+    return base, key
 
 
 def _no_part(a: ExpressionAnalyzer, kind: str, name: str, base: Expression, node: Node) -> ColumnUnknown:

@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy.errors import AmbiguousColumn, ColumnUnknown, RelationUnknown, SQLParseError
 from cratepy.model.expressions import Column, Expression, Literal, OuterColumn, Parameter
+from cratepy.model.kept_conflicts import may_hold_conflicts
 from cratepy.model.names import DEFAULT_SCHEMA
 from cratepy.model.oids import system_relation_oids
 from cratepy.model.relations import (
@@ -57,6 +58,8 @@ class TableSource:
     def __post_init__(self) -> None:
         if isinstance(self.definition, TableDefinition):
             self._types = {column.name: (column.type, column.oid) for column in self.definition.columns}
+            if may_hold_conflicts(self.definition):
+                self.context.tables_with_conflicts[self.definition.uuid] = self.definition
         else:
             self._types = {name: (data_type, 0) for name, data_type in self.definition.columns}
 

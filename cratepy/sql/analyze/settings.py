@@ -34,6 +34,7 @@ TABLE_SETTINGS: Final[dict[str, str | tuple[str, ...]]] = {
     "soft_deletes.retention_lease.period": "time",
     "codec": ("default", "best_compression"),
     "store.type": ("fs", "niofs", "mmapfs", "hybridfs"),
+    "mapping.keep_conflicts": "boolean",
     "mapping.total_fields.limit": "integer",
     "mapping.depth.limit": "integer",
     "translog.flush_threshold_size": "size",

@@ -12,6 +12,7 @@ import msgspec
 from cratepy.errors import (
     ColumnUnknown,
     ColumnValidation,
+    ConversionError,
     GeneratedAlways,
     InvalidColumnName,
     SQLParseError,
@@ -20,6 +21,7 @@ from cratepy.errors import (
 from cratepy.functions.exact_values import ValueChanged, keep_value, raw_value
 from cratepy.model.expressions import Expression, Literal, Parameter
 from cratepy.model.guesses import declared_type, is_guessed_at
+from cratepy.model.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.names import check_column_name
 from cratepy.model.relations import Item, OutputColumn
 from cratepy.model.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
@@ -130,14 +132,32 @@ def without_cast(context: Context, expression: Expression, guessed: DataType) ->
 
 
 def cast_declared(
-    context: Context, expression: Expression, column: ColumnDefinition, kind: DataType, keys: Keys = ()
+    context: Context,
+    expression: Expression,
+    column: ColumnDefinition,
+    kind: DataType,
+    keys: Keys = (),
+    *,
+    table: TableDefinition | None = None,
 ) -> Expression:
-    """Cast the expression to ``kind``, the type at ``keys`` of the column, but leave guessed keys as they are."""
+    """Cast the expression to ``kind``, the type at ``keys`` of the column, but leave guessed keys as they are.
+
+    If the table keeps conflicts, the writer decides about the declared keys of a parameter, and of a constant that
+    cannot be cast.
+    """
     if expression.type == kind and not isinstance(expression, Parameter | Literal):
         return expression
     declared = declared_type(column, kind, keys)
     if isinstance(expression, Literal):
-        return cast_to(context, _with_numbers(expression, declared), declared)
+        constant = _with_numbers(expression, declared)
+        try:
+            return cast_to(context, constant, declared)
+        except ConversionError:
+            if table is None or not keeps_conflicts(table):
+                raise
+            return cast_to(context, constant, without_keys(declared))
+    if isinstance(expression, Parameter) and table is not None and keeps_conflicts(table):
+        return cast_to(context, expression, without_keys(declared))
     return cast_to(context, expression, _with_short_numerics(declared, kind, expression.type))
 
 
@@ -221,7 +241,7 @@ def assignment(
         cast = (
             cast_to(context, expression, kind)
             if column is None
-            else cast_declared(context, expression, column, kind, keys)
+            else cast_declared(context, expression, column, kind, keys, table=table)
         )
     except SQLParseError as error:
         if "too long" in error.message or "length" in error.message:

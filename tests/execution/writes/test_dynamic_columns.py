@@ -242,7 +242,7 @@ def test_a_table_that_became_strict_takes_no_new_column(tmp_path: Path) -> None:
         ("a['b']", 1, InvalidColumnName, "conflicts with subscript pattern"),
         ("_id", 1, InvalidColumnName, '"_id" conflicts with system column'),
         ("x" * 256, 1, InvalidColumnName, "longer than 255 bytes"),
-        ("o", {"a.b": 1}, InvalidColumnName, '"a.b" contains a dot'),
+        ("o", {"k" * 256: 1}, InvalidColumnName, "longer than 255 bytes"),
         ("o", {"k": 2**130}, ConversionError, "Cannot cast"),
         ("t", "x" * 32_767, BadRequest, "32767 bytes"),
     ],

@@ -356,13 +356,7 @@ def test_new_keys_of_dynamic_objects_become_columns_first(tmp_path: Path) -> Non
         ("s", {"a": 1, "b": 2}, SQLParseError, "Cannot add column `b` to strict object `s`"),
         ("s", {"a": "x"}, ConversionError, "Cannot cast object element `a` with value `x` to type `integer`"),
         ("i", {"a": "abc"}, ConversionError, "Cannot cast object element `a` with value `abc` to type `integer`"),
-        ("d", {"a.b": 1}, InvalidColumnName, '"a.b" contains a dot'),
-        (
-            "d",
-            {"x['y']": 1},
-            InvalidColumnName,
-            "\"x['y']\" conflicts with subscript pattern, square brackets are not allowed",
-        ),
+        ("d", {"k" * 256: 1}, InvalidColumnName, '"' + "k" * 256 + '" is longer than 255 bytes'),
     ],
 )
 def test_objects_refuse_in_cratedbs_words(

@@ -1,0 +1,40 @@
+"""Provides sys.object_conflicts: how many values this node has kept in objects without a sub-column for them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.search import part_path
+
+
+def _object_conflicts(view: SystemView) -> Iterator[Row]:
+    node = view.local.node
+    rows: dict[tuple[str, str, str], dict[str, Any]] = {}
+    for entry in view.local.conflicts():
+        # The state has only the tables that the user may see. A resized table has counters under several uuids.
+        table = view.state.current(entry.table_uuid)
+        columns = () if table is None else table.definition.columns
+        column = next((one for one in columns if one.oid == entry.column_oid), None)
+        if table is None or column is None:
+            continue
+        path = part_path(column.name, *entry.keys)
+        row = rows.setdefault(
+            (table.definition.uuid, path, entry.reason),
+            {
+                "table_schema": table.definition.name.schema,
+                "table_name": table.definition.name.name,
+                "column_name": path,
+                "reason": entry.reason,
+                "node": {"id": view.local.node_id, "name": None if node is None else node.name},
+                "total_count": 0,
+                "last_seen": 0,
+            },
+        )
+        row["total_count"] += entry.count
+        row["last_seen"] = max(row["last_seen"], entry.last_seen_ms)
+    yield from rows.values()
+
+
+PROVIDERS: Final[Mapping[str, Provider]] = {"object_conflicts": _object_conflicts}

@@ -1,0 +1,63 @@
+"""Reads the value of a typed key of a stored object, which is NULL if the JSON holds a value of another type there.
+
+A write converts each value to the type of its key, so only the conflicts that a table has kept are of another type.
+Sub-columns and subscripts both read through this module, and therefore agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from cratepy.errors import CrateError
+from cratepy.functions.casts import json_value_as
+from cratepy.model.types import DataType
+
+#: The only Python type that decoded JSON has for a value of these kinds.
+_JSON_TYPES: Final[dict[str, type]] = {"bigint": int, "text": str, "boolean": bool, "object": dict, "array": list}
+_NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
+_BIGINT_LIMIT: Final = 2**63
+
+
+def read_stored_value(value: Any, data_type: DataType) -> Any:
+    """Return a decoded JSON value as a SQL value of the type, or None if it is of another type."""
+    kind = type(value)
+    if kind is float and data_type.kind == "double precision":
+        return value
+    if value is None or not _is_of_type(value, data_type):
+        return None
+    if kind is _JSON_TYPES.get(data_type.kind) and kind is not list and data_type.length is None:
+        return value
+    if kind is list and data_type.element is not None:
+        elements = [read_stored_value(item, data_type.element) for item in value]
+        return elements if elements.count(None) == value.count(None) else None
+    try:
+        return json_value_as(value, data_type)
+    except (CrateError, TypeError):
+        return None
+
+
+def find_stored_value(value: Any, path: Sequence[str], arrays_at: int | None, depth: int = 1) -> Any:
+    """Return the JSON value at a path. After ``arrays_at`` keys the type has ``depth`` arrays around its objects.
+
+    The result is None where the value has another shape than that.
+    """
+    for key in path[:arrays_at]:
+        value = value.get(key) if type(value) is dict else None
+    if arrays_at is None or value is None:
+        return value
+    if type(value) is not list or not all(
+        item is None or type(item) is (list if depth > 1 else dict) for item in value
+    ):
+        return None
+    return [find_stored_value(item, path[arrays_at:], 0 if depth > 1 else None, depth - 1) for item in value]
+
+
+def _is_of_type(value: Any, data_type: DataType) -> bool:
+    """Tell whether the value is of the JSON type that a write stores. Other kinds are checked by their casts."""
+    kind = type(value)
+    if data_type.kind == "double precision":
+        return (kind is int and abs(value) < _BIGINT_LIMIT**2 and float(value) == value) or value in _NON_FINITE
+    if data_type.is_integer:
+        return kind is int and -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
+    return data_type.policy == "any" or kind is _JSON_TYPES.get(data_type.kind, kind)
