@@ -88,7 +88,7 @@ def parse_uuid(text: str) -> str:
 _TIMESTAMP: Final = re.compile(
     r"(?P<year>[+-]?\d{4,9})-(?P<month>\d{1,2})-(?P<day>\d{1,2})"
     r"(?:[T ](?P<hour>\d{1,2}):(?P<minute>\d{2})(?::(?P<second>\d{2})(?:\.(?P<fraction>\d{1,9}))?)?)?"
-    r"\s?(?P<zone>Z|z|[+-]\d{1,2}(?::?\d{2})?(?::?\d{2})?)?"
+    r"\s?(?P<zone>Z|z|[+-]\d{1,2}(?::?\d{2})?(?::?\d{2})?)?(?P<era> BC)?"
 )
 _TIME: Final = re.compile(
     r"(?P<hour>\d{2}):?(?P<minute>\d{2})?(?::?(?P<second>\d{2})(?:\.(?P<fraction>\d{1,9}))?)?"
@@ -131,9 +131,14 @@ def any_timestamp(text: str, *, keeps_zone: bool) -> int:
     if _INTEGER.fullmatch(text):
         return _in_range(int(text), text)
     match = _TIMESTAMP.fullmatch(text)
-    if match is None or (len(match["year"].lstrip("+-")) > 4 and match["year"][0] not in "+-"):
+    # A year above 9999 needs a sign, except in the form that the server itself prints, which has milliseconds.
+    if match is None or (len(match["year"]) > 4 and match["year"][0] not in "+-" and not match["fraction"]):
         raise Unparsable(text)
     year, month, day = int(match["year"]), int(match["month"]), int(match["day"])
+    if match["era"]:
+        if year < 1:
+            raise Unparsable(text)
+        year = 1 - year
     if not 1 <= month <= 12 or not 1 <= day <= intervals.days_of_month(year, month):
         raise Unparsable(text)
     time = _time_ms(match, text)

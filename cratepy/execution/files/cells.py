@@ -26,7 +26,7 @@ from cratepy.functions.parsing import Unparsable, parse_array
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow, stored_type
 from cratepy.model.schema import ColumnDefinition
-from cratepy.model.types import CONSTRUCTED_KINDS, NUMERIC_KINDS, TIMESTAMP_KINDS, DataType
+from cratepy.model.types import CONSTRUCTED_KINDS, JSON_TEXT_KINDS, NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, innermost
 
 _TIMES: Final = TIMESTAMP_KINDS | {"date"}
 #: Kinds whose values are written in more ways than a cast takes.
@@ -77,6 +77,8 @@ def read_texts(
             _read_cells(parsed, place, column, options, may_widen=may_widen)
         elif column.type.kind == "float_vector":
             parsed.columns[place] = [_vector(value) for value in values]
+        elif _is_array_of_documents(column.type) and not column.is_guessed:
+            parsed.columns[place] = [_array_elements(value) for value in values]
 
 
 def _cast_all(texts: pa.Array, column: ColumnDefinition) -> pa.Array | None:
@@ -160,9 +162,13 @@ def _read(
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """The values by their texts, and messages for the texts that have none."""
     data_type = column.type
-    narrow = {text: narrowed(text) for text in texts}
-    spell = _speller(narrow.values(), column, options)
-    spelled = {text: spell(narrow[text]) for text in texts}
+    if data_type.kind in JSON_TEXT_KINDS or data_type.kind == "composite":
+        spelled = {text: text for text in texts}  # They hold strings, whose characters are not ours to change.
+    else:
+        narrow = {text: narrowed(text) for text in texts}
+        spell = _speller(narrow.values(), column, options)
+        labels = () if data_type.named is None else data_type.named.labels
+        spelled = {text: text if text in labels else spell(narrow[text]) for text in texts}
     array = _cast_all(pa.array(spelled.values(), type=pa.string()), column)
     if array is not None:
         return dict(zip(spelled, from_arrow(array, data_type), strict=True)), {}
@@ -194,6 +200,26 @@ def _vector(value: Any) -> Any:
             return list(map(float, parse_array(value)))
         return msgspec.json.decode(value, type=list[float])
     except (msgspec.DecodeError, Unparsable, ValueError, TypeError):
+        return value
+
+
+def _is_array_of_documents(data_type: DataType) -> bool:
+    """Return True for an array of objects, and for a nested array of JSON, which is printed as lists of strings."""
+    element = data_type.element
+    if element is None:
+        return False
+    return innermost(element).kind == "object" or (
+        element.kind == "array" and innermost(element).kind in JSON_TEXT_KINDS
+    )
+
+
+def _array_elements(value: Any) -> Any:
+    """Return the raw elements of an array's text, in JSON or PostgreSQL's form; anything else stays as it is."""
+    if not isinstance(value, str):
+        return value
+    try:
+        return parse_array(value) if value.startswith("{") else msgspec.json.decode(value, type=list)
+    except (msgspec.DecodeError, Unparsable, RecursionError):
         return value
 
 

@@ -42,6 +42,7 @@ from cratepy.model.types import (
     UNDEFINED,
     DataType,
     array_of,
+    innermost,
     stored_common_type,
 )
 
@@ -67,6 +68,8 @@ _EXACT: Final[dict[str, frozenset[type]]] = {
 }
 #: Kinds of which arrays are kept in rows as they are.
 _ELEMENTS: Final = frozenset(_EXACT) - {"date", "character"} | {"ip", "uuid"}
+#: Kinds whose values are not all of one JSON type: NaN and long decimals are strings among numbers.
+_MIXED_ELEMENTS: Final = JSON_TEXT_KINDS | {"real", "double precision", "numeric"}
 _SINGLE: Final = struct.Struct("<f")
 _NO_TYPES: Final[frozenset[type]] = frozenset()
 _ARROW_ERRORS: Final = (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplementedError, OverflowError, ValueError)
@@ -115,11 +118,20 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
         and (kinds := set(map(type, value))) <= {float, int}
     ):
         return value if int not in kinds else list(map(float, value))
+    if data_type.element is not None and isinstance(value, list) and innermost(data_type).kind == "bit":
+        value = _without_bit_quotes(value)
     if data_type.kind == "bit" and isinstance(value, str) and set(value) <= {"0", "1"}:
         # A cast would cut or pad it; a value that is stored must have the length.
         return value
     if data_type.kind in JSON_TEXT_KINDS and not isinstance(value, str):
         value = document_text(value)
+    if (
+        (element := data_type.element) is not None
+        and isinstance(value, list)
+        and innermost(element).kind in _MIXED_ELEMENTS
+        and not all_exact(value, element.kind)
+    ):
+        return [convert_raw(item, element) for item in value]
     source = raw_type(value)
     target = DataType(data_type.kind) if data_type.kind in ("text", "character") else data_type
     if source == target:
@@ -131,6 +143,13 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
     except (KeyError, TypeError, AttributeError, ValueError) as error:
         # A pair of types for which there is no cast at all.
         raise ConversionError(f"Cannot cast value `{plain_text(value)}` to type `{data_type.name}`") from error
+
+
+def _without_bit_quotes(value: Any) -> Any:
+    """Return the digits of the elements of an array of bits, which JSON exports write as ``B'0101'``."""
+    if isinstance(value, list):
+        return list(map(_without_bit_quotes, value))
+    return value[2:-1] if isinstance(value, str) and value.startswith("B'") and value.endswith("'") else value
 
 
 def raw_type(value: Any) -> DataType:

@@ -279,7 +279,7 @@ def _shape(text: str) -> Any:
 
 
 def _vector(text: str) -> list[float]:
-    return [float(item) for item in text.strip().strip("{}[]").split(",") if item.strip(' "')]
+    return [float(item.strip(' "')) for item in text.strip().strip("{}[]").split(",") if item.strip(' "')]
 
 
 _TEXT: Final[dict[str, Callable[[str], Any]]] = {

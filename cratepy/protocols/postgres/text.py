@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-import msgspec
-
+from cratepy.model.arrow import json_text
 from cratepy.model.pg_types import procedure_text
 from cratepy.model.texts import interval_text, timetz_text
 from cratepy.model.types import CONSTRUCTED_KINDS, INT2VECTOR, DataType
@@ -29,7 +28,7 @@ TextEncoder = Callable[[Any], bytes]
 
 def json_bytes(value: Any) -> bytes:
     """An object, nested array or value of no known type as JSON; text, and what is JSON or WKT already, stays as it is."""
-    return value.encode() if isinstance(value, str) else msgspec.json.encode(value)
+    return value.encode() if isinstance(value, str) else json_text(value).encode()
 
 
 def _point(value: list[float]) -> bytes:
