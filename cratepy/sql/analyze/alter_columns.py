@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.commands import ChangeTable, Command
 from cratepy.model.names import quoted_name
 from cratepy.model.plan import ConstraintPlan
@@ -25,6 +25,7 @@ from cratepy.model.types import DataType
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.partition_clause import is_partitioned_by
 from cratepy.sql.analyze.schema_text import names_in, renamed_text, shown_text
+from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.analyze.table_definitions import check_constraints, check_new_column_name, default_text
 from cratepy.sql.analyze.typing import data_type
 from cratepy.sql.parse import statement_tree
@@ -70,7 +71,7 @@ def _dropped(node: statement_tree.AlterTableNode, table: TableDefinition) -> Tab
         if not _exists(table, path):
             if path in node.optional_paths:
                 continue
-            raise ColumnUnknown(f"Column {shown} unknown")
+            raise unknown_column(path[0], (column.name for column in table.columns), shown=shown)
         if len(path) > 1:
             raise UnsupportedFeature(f"Dropping a part of an object column is not supported: {shown}")
         if path[0] in names:
@@ -145,7 +146,7 @@ def _renamed(table: TableDefinition, old: tuple[str, ...], new: tuple[str, ...])
     if old[0] in SYSTEM_COLUMNS:
         raise SQLParseError("Renaming a system column is not allowed")
     if not _exists(table, old):
-        raise ColumnUnknown(f"Column {shown_old} unknown")
+        raise unknown_column(old[0], (column.name for column in table.columns), shown=shown_old)
     if len(old) != len(new) or old[:-1] != new[:-1]:
         raise SQLParseError(
             f"Cannot rename a column to a name that has different column level: {shown_old}, {shown_new}"
@@ -212,7 +213,7 @@ def _with_default(context: Context, node: statement_tree.AlterTableNode, table: 
     (path,) = node.paths
     shown = part_path(path[0], *path[1:])
     if not _exists(table, path):
-        raise ColumnUnknown(f"Column {shown} unknown")
+        raise unknown_column(path[0], (column.name for column in table.columns), shown=shown)
     if len(path) > 1:
         raise UnsupportedFeature(f"Changing the DEFAULT of a part of an object column is not supported: {shown}")
     column = table.column(path[0])
@@ -227,7 +228,7 @@ def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition
     """Raises ColumnUnknown; UnsupportedFeature for a part of an object."""
     column = table.column(path[0])
     if column is None:
-        raise ColumnUnknown(f"Column {path[0]} unknown")
+        raise unknown_column(path[0], (column.name for column in table.columns))
     if len(path) > 1:
         raise UnsupportedFeature(f"Changing a part of an object column is not supported: {part_path(*path)}")
     return column

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.catalog import DEFAULT_ANALYZER
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.search import AnalyzerDefinition, IndexDefinition, part_path
@@ -18,6 +18,7 @@ from cratepy.model.types import DataType, innermost
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.analyze.settings import constant
+from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import statement_tree, tree
 
 
@@ -90,7 +91,7 @@ def _source(index: str, node: tree.Node, columns: Sequence[ColumnDefinition]) ->
     """The column or part that an index reads: its path."""
     name, kind = _path_and_type(node, columns)
     if kind is None:
-        raise ColumnUnknown(f"Column {name} unknown")
+        raise unknown_column(name, (column.name for column in columns))
     if innermost(kind).kind != "text":
         raise SQLParseError(
             f"INDEX source columns require `string` types. Cannot use `{name}` ({kind.name}) as source for `{index}`"

@@ -17,6 +17,7 @@ from cratepy.model.expressions import (
     OuterColumn,
 )
 from cratepy.model.guesses import types_by_keys
+from cratepy.model.sql_text import quote_literal
 from cratepy.model.types import (
     ANY_JSON,
     BOOLEAN,
@@ -28,6 +29,7 @@ from cratepy.model.types import (
     array_of,
 )
 from cratepy.sql.analyze.naming import output_name, printed
+from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.analyze.typing import cast_to, settled
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
@@ -192,6 +194,9 @@ def _declared_part(a: ExpressionAnalyzer, of: DataType, name: str, base: Express
         return UNDEFINED
     inner = ", ".join(f'"{field.name}" {field.type.name.upper()}' for field in of.fields)
     shown = f"OBJECT({of.policy.upper()})" + (f" AS ({inner})" if inner else "")
+    if is_column:
+        keys = (field.name for field in of.fields)
+        raise unknown_column(name, keys, shown=printed(node), spell=lambda key: f"[{quote_literal(key)}]")
     raise _no_part(a, shown, name, base, node)
 
 

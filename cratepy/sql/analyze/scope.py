@@ -12,7 +12,7 @@ from dataclasses import field
 
 import msgspec
 
-from cratepy.errors import AmbiguousColumn, ColumnUnknown, RelationUnknown, SQLParseError
+from cratepy.errors import AmbiguousColumn, RelationUnknown, SQLParseError
 from cratepy.model.expressions import Column, Expression, Literal, OuterColumn, Parameter
 from cratepy.model.kept_conflicts import may_hold_conflicts
 from cratepy.model.names import DEFAULT_SCHEMA
@@ -33,6 +33,7 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.materialization import WithReaders
+from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.walk import map_parts
 
@@ -208,24 +209,24 @@ class Scope:
             return self._resolve_excluded(parts[-1])
         scope: Scope | None = self
         depth = 0
-        knows_relation = len(parts) == 1
+        searched: list[Source] = []
         while scope is not None:
             found = scope._find(parts)
             if found is not None:
                 return found if depth == 0 else as_outer(found)
-            knows_relation = knows_relation or any(is_called(source, parts[:-1]) for source in scope.sources)
+            searched += [source for source in scope.sources if len(parts) == 1 or is_called(source, parts[:-1])]
             scope = scope.parent
             depth += 1
-        if not knows_relation:
+        if len(parts) > 1 and not searched:
             schema = parts[-3] if len(parts) > 2 else DEFAULT_SCHEMA
             raise RelationUnknown(f"Relation '{schema}.{parts[-2]}' unknown")
-        raise ColumnUnknown(f"Column {shown or parts[-1]} unknown")
+        raise unknown_column(parts[-1], (name for source in searched for name in source.names()), shown=shown)
 
     def _resolve_excluded(self, name: str) -> Expression:
         assert self.excluded is not None
         found = self.excluded.get(name)
         if found is None:
-            raise ColumnUnknown(f"Column {name} unknown")
+            raise unknown_column(name, self.excluded)
         return found
 
     def _find(self, parts: tuple[str, ...]) -> Expression | None:

@@ -49,6 +49,7 @@ from cratepy.sql.analyze.sequences import drawn_from, identity_of
 from cratepy.sql.analyze.settings import constant, table_settings
 from cratepy.sql.analyze.statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.analyze.storable import check_storable
+from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.analyze.typing import cast_to, data_type
 from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import statement_tree, tree
@@ -271,7 +272,7 @@ def _key_type(definition: TableDefinition, name: str) -> DataType:
             raise UnsupportedFeature(f'Cannot use column "{name}" with type "{kind.name}" as primary key')
         kind = None if kind is None else kind.field(key)
     if kind is None:
-        raise ColumnUnknown(f"Column {name} unknown")
+        raise unknown_column(base, (column.name for column in definition.columns), shown=name)
     if kind.kind not in (*_NO_KEY, "array"):
         raise UnsupportedFeature(f"Column {name} of an IGNORED object cannot be in a key")
     return kind
@@ -378,7 +379,7 @@ def _column_type(definition: TableDefinition, name: str) -> DataType:
     for key in path:
         kind = None if kind is None or kind.element is not None else kind.field(key)
     if kind is None:
-        raise ColumnUnknown(f"Column {name} unknown")
+        raise unknown_column(base, (column.name for column in definition.columns), shown=name)
     return kind
 
 

@@ -46,6 +46,7 @@ from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.naming import output_name, printed
 from cratepy.sql.analyze.scope import Scope, TableSource
 from cratepy.sql.analyze.storable import check_storable
+from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.analyze.typing import cast_to, exact_number, settled
 from cratepy.sql.parse import tree
 
@@ -79,7 +80,7 @@ def target_names(table: TableDefinition, columns: tuple[tree.Node, ...]) -> tupl
 def check_new_column(table: TableDefinition, name: str) -> None:
     """Whether a write may add this column. Raises ColumnUnknown, InvalidColumnName."""
     if table.column_policy == "strict":
-        raise ColumnUnknown(f"Column {name} unknown")
+        raise unknown_column(name, (column.name for column in table.columns))
     check_column_name(name)
 
 
