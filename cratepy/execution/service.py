@@ -60,6 +60,7 @@ from cratepy.execution.upkeep.indexing import build_ordered_indexes
 from cratepy.execution.upkeep.refresh import Refresher
 from cratepy.execution.upkeep.scrubbing import Scrubber
 from cratepy.execution.upkeep.shards import ShardKeeper
+from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import value_of
 from cratepy.model.expressions import Expression
@@ -327,9 +328,17 @@ class ExecutionService:
         await self._check_master(compiled.plan)
         job = self._jobs.start(context, classification=classification(compiled.plan), timeout_s=timeout_s)
 
+        done: list[BulkItem] = []
+
         async def write(current: CompiledStatement) -> list[BulkItem]:
+            rows = parameter_rows[len(done) :] if done else parameter_rows
             with job.scope():
-                return await self._writes.bulk(current.plan, context, parameter_rows, stops_at_error=stops_at_error)
+                try:
+                    rest = await self._writes.bulk(current.plan, context, rows, stops_at_error=stops_at_error)
+                except StaleInBulk as stale:
+                    done.extend(stale.items)
+                    raise
+                return done + rest if done else rest
 
         try:
             items = await self.rerouting.repeated(job, compiled, context, write)

@@ -19,7 +19,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, ShardUnavailable, StaleRouting
+from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRouting
 from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
@@ -311,6 +311,14 @@ def _item(outcome: BlockOutcome, rows: range) -> BulkItem:
     return BulkItem(sum(1 for row in rows if row not in outcome.skipped))
 
 
+class StaleInBulk(StaleRouting):
+    """A bulk request needs a new plan for its remaining rows. The ``items`` are done and must not be repeated."""
+
+    def __init__(self, message: str, items: list[BulkItem]) -> None:
+        super().__init__(message)
+        self.items = items
+
+
 async def one_by_one(
     execute: Callable[[Any, StatementContext], Awaitable[Result]],
     plan: Any,
@@ -327,10 +335,7 @@ async def one_by_one(
         except StaleRouting as stale:
             if not items:
                 raise
-            # Repeating the request would run its earlier items again.
-            items.append(BulkItem(0, ShardUnavailable(str(stale))))
-            if stops_at_error:
-                break
+            raise StaleInBulk(str(stale), items) from stale
         except CrateError as error:
             items.append(BulkItem(0, error))
             if stops_at_error:
