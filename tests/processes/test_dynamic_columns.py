@@ -71,13 +71,13 @@ def test_writers_on_all_nodes_agree_on_the_columns(cluster: Cluster, node: Node,
     found = {row[0]: row[1:] for row in rows(node, f"SELECT id, shared, o['n']['deep'] FROM {dynamic}")}
     written = {number for number, error in outcomes.items() if not error}
     assert found.keys() == written
-    assert all("Cannot cast value `words` to type `bigint`" in error for error in outcomes.values() if error)
+    assert all(f"to type `{kind[0][0]}`: the type of column shared" in error for error in outcomes.values() if error)
     if kind == [["bigint"]]:
         assert written == {number for number in range(60) if number % 4}
         assert all(found[number] == [number, [number]] for number in written)
     else:
         assert kind == [["text"]]
-        assert written == set(range(60))
+        assert written == set(range(0, 60, 4))
     assert rows(node, f"SELECT sum(o['k1']) FROM {dynamic}") == [[float(sum(n for n in written if n % 5 == 1))]]
 
 

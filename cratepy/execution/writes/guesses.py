@@ -23,12 +23,12 @@ from cratepy.functions.exact_values import (
     NeedsDouble,
     ValueChanged,
     has_large_integer,
+    holds_large_integers,
     keep_value,
     raw_value,
-    read_text,
+    read_string,
     refusal,
 )
-from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, stored_type, to_arrow
 from cratepy.model.expressions import Expression, Parameter
 from cratepy.model.guesses import find_widening_obstacle, is_guessed_at, takes_raw_values, types_by_keys, widen
@@ -132,7 +132,7 @@ def keep_column(
     guesses, data_type = Guesses(column.name, block), column.type
     array = _keep_whole_column(values, data_type, told)
     if array is not None:
-        if innermost(data_type).is_integer and not guesses.may_be_large(()) and _has_large_integers(array):
+        if innermost(data_type).is_integer and not guesses.may_be_large(()) and holds_large_integers(array):
             guesses.note_large(())
         return array
     kept: list[Any] = []
@@ -140,8 +140,8 @@ def keep_column(
         if value is None or row in block.errors:
             kept.append(None)
             continue
-        if type(value) is str and data_type.element is not None:
-            value = read_text(value, data_type)
+        if type(value) is str:
+            value = read_string(value, data_type)
         try:
             value, wider = guesses.keep(value, data_type)
         except CrateError as error:
@@ -180,22 +180,10 @@ def _keep_whole_column(values: TargetValues, data_type: DataType, told: DataType
             return values if values.type == wanted else values.cast(wanted)
         if values.type in _CHECKED_NUMBERS and wanted in _CHECKED_NUMBERS:
             array = values.cast(wanted)
-            return None if values.type == pa.float64() and _has_large_integers(array) else array
+            return None if values.type == pa.float64() and holds_large_integers(array) else array
     except (*_ARROW_ERRORS, ConversionError):
         return None
     return None
-
-
-def _has_large_integers(array: pa.Array) -> bool:
-    while pa.types.is_list(array.type):
-        array = array.flatten()
-    if array.type != pa.int64() or array.null_count == len(array):
-        return False
-    if array.null_count:
-        bounds = pc.min_max(array)
-        return has_large_integer([bounds["min"].as_py(), bounds["max"].as_py()])
-    numbers = array.to_numpy()
-    return bool(numbers.min() < -EXACT_INTEGER_MAX or numbers.max() > EXACT_INTEGER_MAX)
 
 
 def keep_by_row(column: ColumnDefinition) -> ByRow | None:

@@ -162,7 +162,7 @@ def test_writers_that_add_the_same_column_both_succeed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("value", ["17", "words"])
-def test_the_slower_of_two_types_is_refused_and_nothing_is_half_written(tmp_path: Path, value: str) -> None:
+def test_the_slower_of_two_types_is_cast_or_refused_and_nothing_is_half_written(tmp_path: Path, value: str) -> None:
     """Both planned and guessed before either asked the master; the number is first."""
 
     async def main() -> None:
@@ -190,9 +190,13 @@ def test_the_slower_of_two_types_is_refused_and_nothing_is_half_written(tmp_path
                 cluster.nodes[1].cluster.submit = submit
                 await insert(cluster, (1, 5))
             assert types(cluster)["x"] == "bigint"
-            assert isinstance(outcome[0], ConversionError)
-            assert f"Cannot cast value `{value}` to type `bigint`" in outcome[0].message
-            assert stored(cluster, "x") == [(1, 5)]
+            if value == "17":
+                assert stored(cluster, "x") == [(1, 5), (2, 17)]
+                assert stored(cluster, "y") == [(1, None), (2, "kept")]
+            else:
+                assert isinstance(outcome[0], ConversionError)
+                assert "Cannot cast value `words` to type `bigint`" in outcome[0].message
+                assert stored(cluster, "x") == [(1, 5)]
 
     trio.run(main)
 
@@ -201,7 +205,7 @@ def test_bulk_rows_with_new_columns_fail_alone(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, dynamic()) as cluster:
             statement = plan(cluster.definition, {"x": UNDEFINED})
-            rows = [(1, 5), (2, "no"), (3, None), (4, 7.0)]
+            rows = [(1, 5), (2, "no"), (3, None), (4, "7")]
             items = await cluster.first.writes.insert_bulk(statement, context(), rows)
             assert [item.rowcount for item in items] == [1, 0, 1, 1]
             assert items[1].error is not None
