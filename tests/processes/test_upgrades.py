@@ -4,7 +4,8 @@
 writes; of ``nodes_3`` the primary of table ``t`` has flushed five rows that were in flight: its replica lacks them, and its manifest has a
 ``local_checkpoint`` lower than ``max_seq_no``. ``nodes_4`` is a single node with a resized and published table, retention, sequences and
 PostgreSQL's types; ``nodes_5`` is one with a disabled subscription, and its repository; ``nodes_6`` has what CREATE TYPE,
-FUNCTION, SERVER and BLOB TABLE make, and an index of vectors; ``nodes_7`` has sketches of distinct values. All were killed.
+FUNCTION, SERVER and BLOB TABLE make, and an index of vectors; ``nodes_7`` has sketches of distinct values. ``nodes_8`` marks its guessed
+types, has integers of widened columns in a segment and in its translog, and keeps conflicting values. All were killed.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from cratepy.storage.manifest import decode_manifest
-from demo.processes import Cluster, Node
+from demo.processes import Cluster, Node, SqlError
 from tests.processes.test_copies import wait_until_green
 from tests.processes.web import request
 
@@ -143,3 +144,28 @@ def test_stored_sketches_are_counted_together_with_new_ones(tmp_path: Path) -> N
         node.sql("REFRESH TABLE t")
         counts = node.sql("SELECT n_distinct FROM pg_stats WHERE tablename = 't'")["rows"]
         assert [count for (count,) in counts] == pytest.approx([1000, 1000], rel=0.2)
+
+
+def test_guessed_types_stay_guessed_and_widened_columns_keep_their_integers(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_8.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    with cluster:
+        wait_until_green(node)
+        node.sql("INSERT INTO t (id, o) VALUES (4, {whole = 0.5, declared = 0.5})")
+        node.sql('INSERT INTO logs VALUES (3, {"http.status" = false})')
+        for column, value in (("large", "0.5"), ("s", "5")):
+            with pytest.raises(SqlError, match=f"the type of column {column} was guessed"):
+                node.sql(f"INSERT INTO t (id, {column}) VALUES (5, {value})")
+        node.sql("REFRESH TABLE t, logs")
+        assert node.sql("SELECT n, a, o['k'], o['whole'], o['declared'], large FROM t ORDER BY id")["rows"] == [
+            [1, [1], 1, 1, 1, 2**53 + 1],
+            [2, [2], 2, None, None, None],
+            [2.5, [2.5], 2.5, None, None, None],
+            [None, None, None, 0.5, 0, None],
+        ]
+        assert node.sql("SELECT o['http.status'], o FROM logs ORDER BY id")["rows"] == [
+            [200, {"http.status": 200}],
+            [None, {"http.status": "timeout"}],
+            [None, {"http.status": False}],
+        ]
