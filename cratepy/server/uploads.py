@@ -59,7 +59,7 @@ def _table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tupl
         return parts, ()
     stem_parts = name_parts(stem)
     if '"' not in stem and not (len(stem_parts) == 2 and catalog.find(stem_parts) is not None):
-        stem_parts = ("_".join(stem_parts),)
+        stem_parts = (re.sub(r"[^\w-]+", "_", stem.lower()),)
     table = quoted_name(*stem_parts)
     return stem_parts, (f"{given} is taken for the name of a file, so its rows go to the table {table}",)
 

@@ -31,6 +31,7 @@ def test_a_query_is_exported_in_its_order_into_a_new_directory(node, tmp_path):
 @pytest.mark.parametrize(
     ("statement", "message"),
     [
+        ("COPY (SELECT FROM sys.nodes) TO DIRECTORY ?", "at least one column"),
         ("COPY (SELECT 1 AS a, 2 AS a) TO DIRECTORY ?", '2 columns named "a"'),
         ("COPY (SELECT 1) TO DIRECTORY ? WITH (native_types = true)", "needs format = 'parquet'"),
         ("COPY (SELECT 1) TO DIRECTORY ? WITH (format = 'csv', delimiter = '\"')", "not one character"),
@@ -47,6 +48,7 @@ def test_rows_of_nulls_and_empty_strings_survive_csv(connect, tmp_path, columns)
     session.execute("CREATE TEMP TABLE t (s text, n int)")
     values = "VALUES (NULL, NULL::int), ('', NULL), (' ', NULL), (E'a,,\\n\\n', NULL), (NULL, NULL)"
     session.execute(f"COPY (SELECT {columns} FROM ({values}) v (s, n)) TO DIRECTORY '{tmp_path}' WITH (format = 'csv')")
+    assert "unquoted_empty_as_null" in session.told[-1]
     session.execute(f"COPY t FROM '{tmp_path}/*' WITH (unquoted_empty_as_null = true)")
     assert session.execute("SELECT s FROM t ORDER BY s").fetchall() == [("",), (" ",), ("a,,\n\n",), (None,), (None,)]
 
@@ -89,11 +91,11 @@ def test_only_ascii_spaces_pad_array_elements(connect, text, items):
 
 def test_an_upload_named_like_a_file_goes_to_the_table_without_the_extension(node):
     node.sql("CREATE TABLE existing.json (n bigint)")
-    for name in ("Sales.CSV", "sales.csv.gz", "doc.sales.txt", "sales.2024.csv", "existing.json"):
+    for name in ("Sales.CSV", "sales.csv.gz", "doc.sales.txt", "sales.2024.csv", "Sales%202024.csv", "existing.json"):
         status, body = request(node, "POST", f"/_upload/{name}", b"n\n1\n")
         assert status == 200, body
         assert ("name of a file" in str(json.loads(body).get("warnings"))) == (name != "existing.json")
-    for table, count in {"doc.sales": 3, "doc.sales_2024": 1, "existing.json": 1}.items():
+    for table, count in {"doc.sales": 3, "doc.sales_2024": 2, "existing.json": 1}.items():
         assert node.sql(f"SELECT count(*) FROM {table}")["rows"] == [[count]]
         node.sql(f"DROP TABLE {table}")
 

@@ -44,6 +44,7 @@ from cratepy.protocols.http.replies import JsonLines
 from cratepy.protocols.postgres.copy_output import LineOutput
 
 _GZIP_LEVEL: Final = 6
+_NULLS_NOTICE: Final = "NULLs were written as empty cells; COPY FROM reads them with unquoted_empty_as_null = true"
 _NO_SPACE: Final = frozenset({28, 122})  # ENOSPC, EDQUOT
 
 
@@ -90,7 +91,7 @@ class Exporter:
             # A few unlinks, done whether or not the statement was cancelled.
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(files.discard)
-        return Result(rowcount=rows, warnings=result.warnings)
+        return Result(rowcount=rows, notices=files.notices, warnings=result.warnings)
 
     def _files(self, plan: CopyToPlan, directory: str, *, job_id: str) -> _Files:
         """Choose the names of the files and the encoder of their rows."""
@@ -163,6 +164,7 @@ class _Files:
     def __init__(self, plan: CopyToPlan, directory: str, names: Sequence[str], *, job_id: str) -> None:
         self._directory = Path(directory)
         self._compression = plan.compression
+        self.notices: tuple[str, ...] = ()
         #: What the files are called at the end, by shard, and until then.
         self._paths = [os.path.join(directory, name) for name in names]
         self._parts = [os.path.join(directory, f".{name}.{job_id}.part") for name in names]
@@ -258,6 +260,7 @@ class _CsvFile(_Files):
     def __init__(self, plan: CopyToPlan, lines: LineOutput, directory: str, name: str, *, job_id: str) -> None:
         super().__init__(plan, directory, [name], job_id=job_id)
         self._lines = lines
+        self._width = len(lines.formats)
 
     def create(self) -> None:
         super().create()
@@ -265,6 +268,8 @@ class _CsvFile(_Files):
 
     def append(self, batch: pa.RecordBatch) -> None:
         self._append_bytes(0, self._lines.file_lines(batch))
+        if any(column.null_count for column in batch.columns[: self._width]):
+            self.notices = (_NULLS_NOTICE,)
 
 
 class _ParquetFile(_Files):

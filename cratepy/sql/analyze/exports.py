@@ -45,6 +45,8 @@ def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo
     partition_columns = 0 if table is None else len(table.partitioned_by)
     written = result.columns if table is None else result.columns[: -1 - partition_columns]
     names = tuple(column.name for column in written)
+    if not names:
+        raise UnsupportedFeature("COPY TO needs at least one column to write")
     if table is None and line_format not in ("csv", "json_array"):
         _check_distinct(names)
     plan = CopyToPlan(
