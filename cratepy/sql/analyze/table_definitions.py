@@ -433,8 +433,8 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
         kind = numeric(38, 18) if is_open_numeric else column.type
         check_storable(kind)
         defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
-        if (source := guessed.get(column.id)) is not None:
-            defined = msgspec.structs.replace(defined, is_guessed=source.is_guessed, guessed_keys=source.guessed_keys)
+        if (origin := guessed.get(column.id)) is not None:
+            defined = msgspec.structs.replace(defined, is_guessed=origin.is_guessed, guessed_keys=origin.guessed_keys)
         columns.append(defined)
     definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=tuple(columns))
     definition = _with_layout(context, definition, node, {})
