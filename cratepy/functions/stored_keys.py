@@ -14,7 +14,15 @@ from cratepy.functions.casts import json_value_as
 from cratepy.model.types import DataType
 
 #: The only Python type that decoded JSON has for a value of these kinds.
-_JSON_TYPES: Final[dict[str, type]] = {"bigint": int, "text": str, "boolean": bool, "object": dict, "array": list}
+_JSON_TYPES: Final[dict[str, type]] = {"text": str, "boolean": bool, "object": dict, "array": list}
+#: The Python types that are SQL values of these kinds as they are.
+_PLAIN: Final[dict[str, type]] = {
+    "bigint": int,
+    "double precision": float,
+    "text": str,
+    "boolean": bool,
+    "object": dict,
+}
 _NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
 _BIGINT_LIMIT: Final = 2**63
 
@@ -22,12 +30,10 @@ _BIGINT_LIMIT: Final = 2**63
 def read_stored_value(value: Any, data_type: DataType) -> Any:
     """Return a decoded JSON value as a SQL value of the type, or None if it is of another type."""
     kind = type(value)
-    if kind is float and data_type.kind == "double precision":
-        return value
+    if kind is _PLAIN.get(data_type.kind) and data_type.length is None:
+        return value if kind is not int or -_BIGINT_LIMIT <= value < _BIGINT_LIMIT else None
     if value is None or not _is_of_type(value, data_type):
         return None
-    if kind is _JSON_TYPES.get(data_type.kind) and kind is not list and data_type.length is None:
-        return value
     if kind is list and data_type.element is not None:
         elements = [read_stored_value(item, data_type.element) for item in value]
         return elements if elements.count(None) == value.count(None) else None

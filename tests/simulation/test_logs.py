@@ -120,6 +120,11 @@ def test_kept_conflicts_stay_in_the_object_and_are_null_in_its_key(tmp_path: Pat
         await check()
         with pytest.raises(ConversionError):
             await node.sql("INSERT INTO t VALUES (99, {n = 'x'})")
+        await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        await node.sql("CREATE SNAPSHOT r.s TABLE t WITH (wait_for_completion = true)")
+        await node.sql("DROP TABLE t")
+        await node.sql("RESTORE SNAPSHOT r.s ALL WITH (wait_for_completion = true)")
+        await check()
         (tmp_path / "out").mkdir()
         await node.sql(f"COPY t TO DIRECTORY '{tmp_path / 'out'}'")
         lines = [json.loads(line) for file in (tmp_path / "out").iterdir() for line in file.read_text().splitlines()]
@@ -147,8 +152,9 @@ def test_kept_keys_without_a_sub_column_are_counted_for_those_who_see_the_table(
         await node.sql("DELETE FROM t")
         objects: list[Any] = [{"a": 1, "o": {"b": 2}, "c": [3]}]
         await copy_objects(node, tmp_path / "in.json", objects)
-        await node.sql("INSERT INTO t VALUES (1, {}), (2, {n = '5'}), (0, {a = 'skipped'}) ON CONFLICT DO NOTHING")
-        await node.sql("UPDATE t SET v = {n = 'x'} WHERE id = 1")
+        await node.sql(
+            "INSERT INTO t VALUES (1, {n = 'x'}), (2, {n = '5'}), (0, {a = 'skipped'}) ON CONFLICT DO NOTHING"
+        )
         await node.sql("UPDATE t SET v['a'] = 'one' WHERE id = 1")
         assert await stored_objects(node) == [*objects, {"n": "x", "a": "one"}, {"n": 5}]
         assert await fetch(node, "SELECT v['n'], v['a'] FROM t ORDER BY id") == [(None, 1), (None, None), (5, None)]

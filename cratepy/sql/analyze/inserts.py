@@ -12,7 +12,7 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
-from cratepy.model.expressions import Column, Expression, Literal
+from cratepy.model.expressions import Column, Expression, Literal, Parameter
 from cratepy.model.guesses import declared_type, takes_raw_values, widen
 from cratepy.model.plan import ConflictAction, InsertPlan
 from cratepy.model.relations import Item, OutputColumn, Project, Relation
@@ -255,8 +255,11 @@ def _value(
         return expression
     if takes_raw_values(column):
         return without_cast(context, expression, kind)
+    if isinstance(expression, Parameter) and expression.type.kind == "undefined" and innermost(kind).kind == "object":
+        # The writer checks each value, so a row of a bulk request that has no object here fails alone.
+        context.guessed_parameters.add(expression.index)
     try:
-        return cast_declared(context, expression, column, kind)
+        return cast_declared(context, expression, column, kind, table=table)
     except SQLParseError as error:
         if kind.kind == "float_vector" and isinstance(expression, Literal) and isinstance(expression.value, list):
             if kind.length is not None and len(expression.value) != kind.length:

@@ -139,7 +139,7 @@ def cast_declared(
     kind: DataType,
     keys: Keys = (),
     *,
-    table: TableDefinition | None = None,
+    table: TableDefinition,
 ) -> Expression:
     """Cast the expression to ``kind``, the type at ``keys`` of the column, but leave guessed keys as they are.
 
@@ -154,10 +154,10 @@ def cast_declared(
         try:
             return cast_to(context, constant, declared)
         except ConversionError:
-            if table is None or not keeps_conflicts(table):
+            if not keeps_conflicts(table):
                 raise
             return cast_to(context, constant, without_keys(declared))
-    if isinstance(expression, Parameter) and table is not None and keeps_conflicts(table):
+    if isinstance(expression, Parameter) and keeps_conflicts(table):
         return cast_to(context, expression, without_keys(declared))
     return cast_to(context, expression, _with_short_numerics(declared, kind, expression.type))
 
