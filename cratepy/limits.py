@@ -780,6 +780,9 @@ FILE_SAMPLE_ROWS: Final = 20_000
 FILE_COLUMNS_MAX: Final = 10_000
 FILE_DEPTH_MAX: Final = 16
 FILE_OBJECT_KEYS_MAX: Final = 200
+#: Skipped rows that a statement names in warnings, and likewise its notes on files; and the length of each.
+FILE_WARNINGS_MAX: Final = 20
+FILE_WARNING_CHARACTERS_MAX: Final = 1_000
 #: Different calls of read_csv and its kin in one statement, and how many of them a node remembers.
 FILE_CALLS_MAX: Final = 64
 #: Rows of a Parquet file that a query takes at once.

@@ -13,6 +13,8 @@ import trio
 from cratepy import limits
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
+from cratepy.execution.file_reports import FileReport
+from cratepy.execution.jobs import JobRegistry
 from cratepy.execution.outside import Outside
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.external import FileCall, FileTable
@@ -30,7 +32,10 @@ Take = Callable[[pa.RecordBatch], Awaitable[bool]]
 class ExternalData:
     """One per node."""
 
-    def __init__(self, *, outside: Outside, engine: Engine, state: Callable[[], ClusterState]) -> None:
+    def __init__(
+        self, *, outside: Outside, engine: Engine, state: Callable[[], ClusterState], jobs: JobRegistry
+    ) -> None:
+        self._jobs = jobs
         self._state = state
         self._foreign: ForeignDatabases | None = None
         self._outside = outside
@@ -81,7 +86,7 @@ class ExternalData:
             return None
         from cratepy.execution.files.scans import FileScan
 
-        files = FileScan(scan, scan.origin, context, self._outside)
+        files = FileScan(scan, scan.origin, context, self._outside, self._file_report(context))
         found: ParquetFiles | FileChunks | None = await self._in_thread(
             partial(
                 files.for_engine, is_scanned_once=is_scanned_once, decoded_bytes_max=self._engine.memory_of(context)
@@ -95,6 +100,14 @@ class ExternalData:
         self._foreign = databases
         return databases
 
+    def _file_report(self, context: StatementContext) -> FileReport:
+        """Return the report of the statement. Files are scanned on its handler node, which has its job."""
+        job = self._jobs.job(context.job_id)
+        if job is None:
+            return FileReport()
+        job.file_report = job.file_report or FileReport()
+        return job.file_report
+
     def _passing(self, scan: ExternalScan, batch: pa.RecordBatch, context: StatementContext) -> int:
         assert scan.filter is not None
         return self._engine.evaluate((Item(0, "passes", scan.filter),), batch, context).column(0).true_count
@@ -103,7 +116,7 @@ class ExternalData:
         """Several chunks are parsed while the next is read."""
         from cratepy.execution.files.scans import FileScan
 
-        files = FileScan(scan, table, context, self._outside)
+        files = FileScan(scan, table, context, self._outside, self._file_report(context))
         chunks, ahead = files.chunks(), trio.Semaphore(limits.COPY_CHUNKS_AHEAD if scan.limit is None else 1)
 
         async def parse(found: Any, turn: trio.Event, done: trio.Event) -> None:

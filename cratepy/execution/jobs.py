@@ -21,6 +21,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
+from cratepy.execution.file_reports import FileReport
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
 from cratepy.execution.tally import Durations, Ended
 from cratepy.model.masking import masked_error
@@ -53,6 +54,7 @@ class Job:
         "classification",
         "context",
         "error",
+        "file_report",
         "has_read",
         "is_finished",
         "is_stopped",
@@ -81,6 +83,8 @@ class Job:
         self.has_read = False
         #: The rows of WITH queries that several steps of the statement read, by their numbers.
         self.materialized: dict[int, MaterializedRows] = {}
+        #: What the client is told about files that the statement has read, if it has read any.
+        self.file_report: FileReport | None = None
         self._timeout_s = timeout_s
         self._deadline = _NEVER if timeout_s is None else trio.current_time() + timeout_s
         self._scopes: list[Cancellable] = []
@@ -98,6 +102,9 @@ class Job:
             session_id=context.session_id,
             classification=self.classification,
         )
+
+    def list_file_warnings(self) -> tuple[str, ...]:
+        return () if self.file_report is None else self.file_report.list_warnings()
 
     def next_run_id(self) -> str:
         """A name for the next query this statement runs; unique in the cluster."""

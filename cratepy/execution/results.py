@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import operator
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -73,7 +73,9 @@ class Result:
         self.columns = columns
         self.rows = rows
         self.notices = notices
-        self.warnings = warnings
+        self._warnings = warnings
+        #: Gives the warnings that arise while the rows are read.
+        self.late_warnings: Callable[[], tuple[str, ...]] = tuple
         self._ready = deque(batches)
         self._source = source
         if rows is not None:
@@ -81,6 +83,15 @@ class Result:
         elif columns is not None and source is None:
             rowcount = sum(batch.num_rows for batch in self._ready)
         self.rowcount = rowcount
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The warnings so far. Those of a stream are complete when its last batch was received."""
+        return self._warnings + self.late_warnings()
+
+    @warnings.setter
+    def warnings(self, warnings: tuple[str, ...]) -> None:
+        self._warnings = warnings
 
     async def receive(self) -> pa.RecordBatch | None:
         """The next batch of rows, never an empty one; None at the end. Raises the CrateError that ended the job.

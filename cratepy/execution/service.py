@@ -105,7 +105,6 @@ class ExecutionService:
         outside: Outside | None = None,
     ) -> None:
         outside = outside or Outside()
-        self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state)
         self._background_copies = 0
         self._cluster = cluster
         self._store = store
@@ -113,6 +112,7 @@ class ExecutionService:
         self.rerouting = Rerouting(cluster=cluster, recompile=recompile)
         self.sessions = sessions
         self._jobs = JobRegistry(clock=clock)
+        self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._runs = RunTable()
         self._workers = Workers()
         self._parts = NodeParts(
@@ -252,6 +252,7 @@ class ExecutionService:
             if error is raised:
                 raise
             raise error from raised
+        result.late_warnings = job.list_file_warnings
         if not isinstance(compiled.plan, QueryPlan):
             self._jobs.finish(job, error=None, rowcount=result.rowcount)
         return result

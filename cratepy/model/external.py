@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Literal
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
@@ -44,6 +44,10 @@ class FileColumn(msgspec.Struct, frozen=True):
     #: These options of its own, if its values have shown them and the statement has not named them.
     decimal_separator: str | None = None
     date_order: str | None = None
+    #: Where its values come from: the contents of the files, their partition folders, or their names.
+    origin: Literal["content", "folder", "name"] = "content"
+    #: Whether ``*`` leaves it out.
+    is_hidden: bool = False
 
 
 class FileTable(msgspec.Struct, frozen=True, kw_only=True, tag_field="$", tag="files"):

@@ -7,12 +7,13 @@ on worker threads and know nothing of shards.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import field
 from typing import Any, Final, Literal
 
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import ColumnUnknown, CrateError, InvalidColumnName
 from cratepy.model.arrow import stored_type
 from cratepy.model.names import check_column_name
@@ -51,6 +52,11 @@ class ParsedBlock:
         return f"line {self.line_of(row)}" + (
             f", column {self.failed_columns[row]}" if row in self.failed_columns else ""
         )
+
+    def describe_errors(self, uri: str, errors: Mapping[int, CrateError]) -> Iterator[tuple[str, int, str]]:
+        """Yield the file, the line and a message for the first few of the rows that have these errors."""
+        for row in sorted(errors)[: limits.FILE_WARNINGS_MAX]:
+            yield uri, self.line_of(row), f"{self.place_of(row)}: {errors[row].message}"
 
 
 def of_type(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:

@@ -12,11 +12,10 @@ from __future__ import annotations
 
 import contextlib
 import io
-import json
 import re
 import zlib
-from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from dataclasses import field, replace
 from itertools import chain, groupby
 from types import SimpleNamespace
 from typing import IO, Any, Final, cast
@@ -25,8 +24,11 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, BadRequest
+from cratepy.execution.files.csv_dialect import CsvDialect, detect_dialect
+from cratepy.execution.files.csv_rewriting import CsvRewriter
 from cratepy.execution.files.encodings import ENDS_TOO_EARLY, Encoding, as_utf8, encoding_of, line_ends
-from cratepy.execution.files.header import HEADER_BYTES, Header, read_header
+from cratepy.execution.files.header import HEADER_BYTES, Header, number_repeated_names, read_header
+from cratepy.execution.files.json_splitting import JsonSplitter
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.files.parquet_rows import may_match
 from cratepy.execution.files.parquet_sizes import choose_batch_rows, dictionary_columns
@@ -53,12 +55,6 @@ _OTHERS: Final = (
 )
 
 
-#: What is not between the items of a list.
-_VALUE: Final = re.compile(r"[^\s,\[\]]")
-#: An object that goes on in the next line, or a list in one long line.
-_NO_JSON_LINES: Final = re.compile(rb"\s*(?:\[\s*)?\{[ \t]*[\r\n]|\[ *\{[^\r\n]{65536}")
-
-
 @dataclass(frozen=True, slots=True)
 class Chunk:
     """Whole records of a file: lines from ``first_line`` (counted from 1), or a batch of a Parquet file."""
@@ -72,6 +68,14 @@ class Chunk:
     header: Header | None = None
     #: Whether any parser of CSV reads it right; see ``records``.
     is_regular: bool = True
+    #: For JSON that was rewritten with one row on each line: the line of the file in which each row begins.
+    row_lines: Sequence[int] | None = None
+    #: Why such a row is malformed, by its index.
+    faults: Mapping[int, str] = field(default_factory=dict)
+
+    def line_of(self, index: int) -> int:
+        """Return the line of the file for a line of a JSON chunk, which is counted from 0."""
+        return self.first_line + index if self.row_lines is None else self.row_lines[index]
 
 
 def read_chunks(
@@ -136,7 +140,10 @@ def _parquet_chunks(
 ) -> Iterator[Chunk]:
     with parquet_file(file, raw) as parquet:
         done, total, schema = 0, max(1, parquet.metadata.num_rows), parquet.schema_arrow
-        columns = None if wanted is None else [name for name in schema.names if name in wanted]
+        names = list(number_repeated_names(schema.names))
+        has_repeated_names = names != schema.names
+        columns = None if wanted is None or has_repeated_names else [name for name in names if name in wanted]
+        ranges = () if has_repeated_names else ranges
         coded = None
         # Reading the dictionaries of a large file twice would cost much, above all from another machine.
         if file.size_bytes <= limits.HTTP_BODY_BYTES_MAX and (file.path or file.is_upload):
@@ -153,7 +160,8 @@ def _parquet_chunks(
             count = choose_batch_rows(parquet, list(rows), columns, rows_max=options.bulk_rows, dictionaries=coded)
             for batch in parquet.iter_batches(count, list(rows), columns):
                 first, done = done, done + batch.num_rows
-                yield Chunk(batch, first + 1, file.size_bytes * done // total)
+                named = batch.rename_columns(names) if has_repeated_names else batch
+                yield Chunk(named, first + 1, file.size_bytes * done // total)
 
 
 # --- text ------------------------------------------------------------------------------------------------------------
@@ -167,13 +175,13 @@ def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
         raw=raw,
         encoding=encoding,
         delimiter=file.delimiter,
-        has_header=options.has_header,
+        options=options,
         skip_lines=options.skip_lines if file.format == "csv" else 0,
     )
-    cut = text.csv_chunks if file.format == "csv" else text.line_chunks
+    cut = text.csv_chunks if file.format == "csv" else text.json_chunks
     try:
         for piece in _gathered(as_utf8(chain((first,), packed), encoding)):
-            text.rest += piece
+            text.append(piece)
             if len(text.rest) > min(_LONG_LINE_CHUNKS * limits.COPY_CHUNK_BYTES, limits.COPY_LINE_BYTES_MAX):
                 text.check_long_line()
             yield from cut()
@@ -181,9 +189,7 @@ def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
         text.is_cut = True
         yield from cut()
         raise BadCopyFileFormat(f"{error.message}, in line {text.line + line_ends(text.rest)}") from error
-    if text.rest[-1:] not in (b"\n", b""):
-        text.rest += b"\n"
-    text.is_all = True
+    text.finish()
     yield from cut()
     if text.header is not None and text.header.names and not text.has_given:
         yield Chunk(b"", text.line, raw.tell(), encoding, text.header)  # A file without rows has columns, too.
@@ -196,7 +202,7 @@ class _Text:
     raw: IO[bytes]
     encoding: Encoding
     delimiter: str | None
-    has_header: bool
+    options: CopyOptions
     skip_lines: int
     rest: bytes = b""
     #: Whether the file has no more.
@@ -206,50 +212,55 @@ class _Text:
     #: The line with which ``rest`` begins, from 1.
     line: int = 1
     header: Header | None = None
-    #: JSON whose lines are not its objects.
-    is_one_document: bool = False
+    dialect: CsvDialect | None = None
+    rewriter: CsvRewriter | None = None
+    splitter: JsonSplitter = field(default_factory=JsonSplitter)
+    #: The size of ``rest`` when it last held no complete JSON row.
+    incomplete_bytes: int = 0
+    #: Whether the last byte that was read is a line feed.
+    ends_line: bool = True
     has_given: bool = False
+
+    def append(self, piece: bytes) -> None:
+        self.ends_line = piece.endswith(b"\n") if piece else self.ends_line
+        self.rest += piece if self.rewriter is None else self.rewriter.rewrite(piece, is_last=self.is_all)
+
+    def finish(self) -> None:
+        """Note that the file has no more, and end its last line."""
+        self.is_all = True
+        self.append(b"" if self.ends_line else b"\n")
 
     def check_long_line(self) -> None:
         """Raise BadCopyFileFormat if the first line never ends, and CircuitBreaking if the node cannot parse it."""
-        is_too_long = len(self.rest) > limits.COPY_LINE_BYTES_MAX and not self.is_one_document
+        is_too_long = len(self.rest) > limits.COPY_LINE_BYTES_MAX and not self.splitter.is_in_array
         if is_too_long and not last_line_end(self.rest):
             raise BadCopyFileFormat(f"a line is longer than {limits.COPY_LINE_BYTES_MAX} bytes")
         delimiter = self.header.delimiter if self.header is not None else self.delimiter or ","
         reserve_for_parsing(f"line {self.line} of the file", self.rest, f'{delimiter},[{{"'.encode())
 
-    def line_chunks(self) -> Iterator[Chunk]:
-        """Chunks that end at a line end."""
-        self.is_one_document = self.is_one_document or (self.line == 1 and bool(_NO_JSON_LINES.match(self.rest)))
-        if self.is_one_document:
-            yield from self._document_chunks()
+    def json_chunks(self) -> Iterator[Chunk]:
+        """Yield the complete rows as JSON Lines."""
+        is_final = self.is_all or self.is_cut
+        # A long row is looked at again only when its text has doubled, so that the time stays linear.
+        if not is_final and len(self.rest) < min(2 * self.incomplete_bytes, limits.COPY_LINE_BYTES_MAX):
             return
-        end = last_line_end(self.rest)
-        if end:
+        self.incomplete_bytes = 0
+        if end := self.splitter.find_json_lines_end(self.rest, is_last=self.is_all):
             yield self._take(end)
-
-    def _document_chunks(self) -> Iterator[Chunk]:
-        """Objects that go over several lines, each put into the line in which it begins."""
-        text, place, decoder = self.rest.decode("latin-1"), 0, json.JSONDecoder()
-        lines: dict[int, list[str]] = {}
-        line, failure = 0, None
-        while found := _VALUE.search(text, place):
-            try:
-                end = decoder.raw_decode(text, found.start())[1]
-            except (ValueError, RecursionError) as error:
-                failure = f"{getattr(error, 'msg', error)}, in line {self.line + line_ends(text[: getattr(error, 'pos', place)])}"
-                break
-            value = text[found.start() : end]
-            line += line_ends(text[place : found.start()])
-            lines.setdefault(line, []).append(value.replace("\r", "").replace("\n", ""))
-            line, place = line + line_ends(value), end
-        if lines:
-            data = "".join(f"[{','.join(lines[n])}]\n" if n in lines else "\n" for n in range(line + 1))
-            yield replace(self._take(place), data=data.encode("latin-1"))
-        if failure and self.is_all:
-            raise BadCopyFileFormat(f"JSON parser error: {failure}")
+            if not is_final:
+                return
+        rows = self.splitter.split(self.rest, self.line, is_last=self.is_all)
+        chunk = self._take(rows.end)
+        if rows.texts:
+            yield replace(chunk, data=rows.join(), row_lines=rows.lines, faults=rows.faults)
+        if rows.failure is not None:
+            raise rows.failure
+        self.incomplete_bytes = len(self.rest)
         if len(self.rest) > limits.COPY_LINE_BYTES_MAX:
-            raise BadCopyFileFormat(f"no object ends within {limits.COPY_LINE_BYTES_MAX} bytes ({failure})")
+            raise BadCopyFileFormat(
+                f"no object ends within {limits.COPY_LINE_BYTES_MAX} bytes of line {self.line}, the limit for one "
+                "row; write the rows as an array or as one object on each line"
+            )
 
     def csv_chunks(self) -> Iterator[Chunk]:
         """Chunks that end where a record ends; the first lines are the header."""
@@ -278,12 +289,40 @@ class _Text:
             self.skip_lines -= self._pass(self.skip_lines)
             if self.skip_lines:
                 return False
-        if self.header is None and self._has_header():
-            self.header, lines = read_header(
-                self.rest, self.line, self.delimiter, self.encoding, has_header=self.has_header
+        if self.dialect is None:
+            self._pass_leading_lines()
+            if not self._has_header():
+                return False
+            self.dialect = self._detect_dialect()
+            self._pass(self.dialect.lines_above)
+            self.rewriter = self.dialect.make_rewriter()
+            if self.rewriter is not None:
+                self.rest = self.rewriter.rewrite(self.rest, is_last=self.is_all)
+        while self.header is None and self._has_header():
+            header, lines = read_header(
+                self.rest, self.line, self.dialect.delimiter, self.encoding, has_header=self.options.has_header
             )
-            self._pass(lines)
+            self.header = header and replace(header, notices=self.dialect.notices + header.notices)
+            if not self._pass(lines):
+                break
         return self.header is not None
+
+    def _pass_leading_lines(self) -> None:
+        """Go past empty lines and declared comments, which may be longer than what the dialect is guessed from."""
+        comment = b"(?:%s[^\r\n]*+)?" % re.escape(self.options.comment.encode()) if self.options.comment else b""
+        leading = re.match(b"(?:%s[\r\n])*+" % comment, self.rest)
+        assert leading is not None, "no line at all is a match"
+        self._pass(line_ends(leading.group()))
+
+    def _detect_dialect(self) -> CsvDialect:
+        sample = self.rest[: last_line_end(self.rest, HEADER_BYTES) or HEADER_BYTES]
+        return detect_dialect(
+            sample.decode("latin-1"),
+            self.line,
+            self.options,
+            usual_delimiter=self.delimiter,
+            is_whole_file=len(self.rest) < HEADER_BYTES,
+        )
 
     def _has_header(self) -> bool:
         """Whether enough was read to look for the header."""

@@ -30,6 +30,8 @@ from cratepy.execution.files.header import table_names
 from cratepy.execution.files.json_rows import JsonMemory, json_memory, parse_json
 from cratepy.execution.files.options import CopyOptions, copy_options
 from cratepy.execution.files.parquet_rows import column_type, parse_parquet
+from cratepy.execution.files.parquet_values import SeenValues
+from cratepy.execution.files.path_columns import add_path_columns, read_path_values
 from cratepy.execution.files.progress import CopyProgress, FileSummary
 from cratepy.execution.files.sources import SourceFile, find_files
 from cratepy.execution.outside import Outside
@@ -89,10 +91,11 @@ class Copier:
         finally:
             del self._running[context.job_id]
         if plan.returns_summary:
-            return Result(columns=SUMMARY_COLUMNS, rows=self._summary(progress))
+            return Result(columns=SUMMARY_COLUMNS, rows=self._summary(progress), warnings=_doubts(progress))
         _raise_if_broken(progress)
-        _raise_if_fruitless(progress)
-        return Result(rowcount=progress.rows_written, warnings=_warnings(progress))
+        if not options.ignore_errors:
+            _raise_if_fruitless(progress)
+        return Result(rowcount=progress.rows_written, warnings=_warnings(progress, options))
 
     def _summary(self, progress: CopyProgress) -> list[tuple[Any, ...]]:
         node_id = self._cluster.node_id
@@ -125,12 +128,15 @@ class _CopyRun:
         self._defaults = {item.name: item.expression for item in plan.insert.defaults}
         self._generated = {item.name for item in plan.insert.generated}
         self._positional = plan.targets or tuple(c.name for c in layout.columns if c.name not in self._generated)
+        self._has_path_options = bool(options.hive_partitioning or options.filename_column)
         self._unknown: UnknownNames = "refused"
         if plan.targets is not None:
             self._unknown = "ignored"
         elif layout.definition.column_policy == "dynamic":
             self._unknown = "added"
         self._csv = CsvMemory()
+        #: What the path of the current file adds to its rows.
+        self._path_values: dict[str, str | None] = {}
         self._look_at(layout)
 
     def _newest(self) -> TableDefinition:
@@ -140,7 +146,7 @@ class _CopyRun:
         """Parse for this version of the table from now on; chunks that are being parsed have the one before."""
         self._layout = layout
         self._wanted = self._plan.targets or tuple(column.name for column in layout.columns)
-        computed = self._generated | self._defaults.keys()
+        computed = self._generated | self._defaults.keys() | self._path_values.keys()
         needs_absent = not computed.isdisjoint(self._wanted)
         self._json = json_memory(self._wanted, layout, needs_absent=needs_absent)
 
@@ -152,6 +158,13 @@ class _CopyRun:
         if file.error is not None:
             summary.fail(file.error)
             return
+        try:
+            self._path_values = self._choose_path_values(file)
+        except CrateError as error:
+            summary.break_off(error)
+            return
+        if self._path_values:
+            self._look_at(self._layout)
         chunks = read_chunks(file, self._options)
         gate = trio.Semaphore(limits.COPY_CHUNKS_AHEAD)
         failures: list[CrateError] = []
@@ -164,22 +177,45 @@ class _CopyRun:
                         next, chunks, None, limiter=self._threads, abandon_on_cancel=True
                     )
                     if chunk is not None and isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
-                        await self._add_columns(chunk.data.schema)
+                        await self._add_columns(chunk.data)
                 except CrateError as error:
                     summary.break_off(error)
                     break
                 if chunk is None:
                     break
+                for notice in chunk.header.notices if chunk.header else ():
+                    self._progress.report.add_note(f"COPY FROM {file.uri}: {notice.replace(' => ', ' = ')}")
                 self._progress.bytes_done = start_bytes + chunk.bytes_done
                 nursery.start_soon(self._copy_chunk, file, chunk, summary, gate, failures)
         if failures:
             raise failures[0]
 
-    async def _add_columns(self, schema: pa.Schema) -> None:
+    def _choose_path_values(self, file: SourceFile) -> dict[str, str | None]:
+        """Return the values of the file's path that go into columns. Raises ColumnUnknown, InvalidColumnName.
+
+        Without ``hive_partitioning`` a partition folder only fills a column that the table already has.
+        """
+        found = read_path_values(file, self._options)
+        values = dict(zip(table_names(list(found), self._layout.position_by_name), found.values(), strict=True))
+        asked = values if self._options.hive_partitioning else [self._options.filename_column]
+        new = [name for name in values if name in asked and name not in self._wanted and self._unknown != "ignored"]
+        check_new_columns(new, unknown=self._unknown)
+        return {
+            name: value
+            for name, value in values.items()
+            if (name in self._wanted or name in new) and name not in self._generated
+        }
+
+    async def _add_columns(self, batch: pa.RecordBatch) -> None:
         """Columns that the table does not have, with the types of a Parquet file. Bad names are told with the rows."""
         definition = self._newest()
         known = {column.name for column in definition.columns}
-        added = {part.name: column_type(part.type) for part in schema if part.name not in known}
+        added = {}
+        for name, array in zip(batch.schema.names, batch.columns, strict=True):
+            if name not in known:
+                seen = SeenValues(narrows_decimals=True)
+                await trio.to_thread.run_sync(seen.look_at, array, limiter=self._threads)
+                added[name] = column_type(array.type, seen)
         added = {name: data_type for name, data_type in added.items() if not is_open(data_type)}
         try:
             check_new_columns(tuple(added), unknown="added")
@@ -213,13 +249,16 @@ class _CopyRun:
             parsed = parse_parquet(chunk.data, wanted, layout, chunk.first_line, unknown=self._unknown)
             undo_parquet_casts(parsed, chunk.data, layout)
         elif chunk.header is not None:
-            names = table_names(chunk.header.names, layout.position_by_name) or self._positional
+            names = table_names(chunk.header.names, layout.position_by_name) or [
+                name for name in self._positional if name not in self._path_values or not self._has_path_options
+            ]
             if self._unknown == "added":
                 wanted = (*wanted, *(name for name in names if name and name not in wanted))
             parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
         else:
             parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
         read_texts(parsed, layout, self._options, is_csv=chunk.header is not None, may_widen=True)
+        add_path_columns(parsed, self._path_values, layout, self._options)
         return parsed
 
     async def _write(self, parsed: ParsedBlock) -> BlockOutcome:
@@ -271,6 +310,8 @@ class _CopyRun:
         self._progress.rows_failed += len(outcome.errors)
         for row in sorted(outcome.errors):
             summary.add_error(outcome.errors[row], parsed.line_of(row))
+        if outcome.errors and self._options.ignore_errors:
+            self._progress.report.add_skipped(len(outcome.errors), parsed.describe_errors(summary.uri, outcome.errors))
         if outcome.errors and self._options.fail_fast:
             row = min(outcome.errors)
             error = outcome.errors[row]
@@ -323,11 +364,15 @@ def _raise_if_fruitless(progress: CopyProgress) -> None:
     )
 
 
-def _warnings(progress: CopyProgress) -> tuple[str, ...]:
+def _doubts(progress: CopyProgress) -> tuple[str, ...]:
+    return (*progress.report.list_warnings(), *(f"COPY FROM: {doubt}" for doubt in progress.doubts.values()))
+
+
+def _warnings(progress: CopyProgress, options: CopyOptions) -> tuple[str, ...]:
     """How many rows are missing, and why the first one is; then what may be wrong in those that are there."""
-    doubts = tuple(f"COPY FROM: {doubt}" for doubt in progress.doubts.values())
+    doubts = _doubts(progress)
     file = next((file for file in progress.files if file.first is not None), None)
-    if file is None:
+    if file is None or options.ignore_errors:
         return doubts
     assert file.first is not None
     rows = progress.rows_written + progress.rows_failed

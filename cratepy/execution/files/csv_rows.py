@@ -14,11 +14,11 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.csv as pacsv
 
-from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError
+from cratepy.errors import BadCopyFileFormat, CrateError
 from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, of_type
 from cratepy.execution.files.chunks import Chunk
 from cratepy.execution.files.encodings import as_text, is_readable, unreadable
-from cratepy.execution.files.header import Header, unknown_name
+from cratepy.execution.files.header import Header, unknown_name_error
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.files.records import behind_lines, has_no_value, records
 from cratepy.execution.files.unquoted_nulls import mark_nulls
@@ -170,7 +170,7 @@ def _by_record(
     text = as_text(chunk.data)
     is_all_text = is_readable(text)
     no_text: CrateError | None = None
-    no_column = None if new is None else ColumnUnknown(unknown_name(new, header, layout.position_by_name))
+    no_column = None if new is None else unknown_name_error(new, header, layout.position_by_name)
     for record in records(text, header.delimiter, chunk.first_line, is_regular=chunk.is_regular):
         cells, error = record.cells, record.error or no_column
         if record.is_blank and not options.unquoted_empty_as_null:

@@ -33,7 +33,7 @@ from cratepy.functions.exact_values import (
     refusal,
 )
 from cratepy.model import compute as pc
-from cratepy.model.arrow import spell_non_finite
+from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, spell_non_finite
 from cratepy.model.schema import ColumnDefinition, Keys
 from cratepy.model.types import DOUBLE, REAL, DataType, innermost
 
@@ -104,6 +104,8 @@ def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: Table
         source = column_type(array.type)
         if _is_checked_cast(innermost(source), innermost(column.type)):
             continue
+        if innermost(column.type).kind == "text" and (innermost(source).precision or 0) > DECIMAL128_DIGITS_MAX:
+            continue  # Text keeps the digits of a decimal that is too wide for a table.
         if source.is_timestamp or source.kind == "date":
             utc = array.cast(pa.timestamp(array.type.unit, "UTC")) if getattr(array.type, "tz", None) else array
             parsed.columns[place] = utc.cast(pa.string())

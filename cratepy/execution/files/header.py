@@ -1,28 +1,22 @@
-"""The first lines of a CSV file: which character parts its cells, and what its columns are called.
+"""Reads the names of the columns from the header of a CSV file.
 
-In: the beginning of the file, without the lines that ``skip`` leaves out. Out: a :class:`Header`, or an error for the whole
-file, before one row of it is written: a name that stands there twice would have one column read for another. Blank lines above
-the header are no lines of it, and so are rows of nothing but delimiters, which spreadsheets write.
+Blank lines above the header are skipped, and so are the rows of nothing but delimiters that spreadsheets write. A
+name that is repeated gets a number, so that one column is never read in place of another.
 """
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import islice
 from typing import Final
 
 from cratepy import limits
-from cratepy.errors import BadCopyFileFormat
+from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError
 from cratepy.execution.files.encodings import Encoding, as_text, is_readable, line_ends, unreadable
 from cratepy.execution.files.records import Record, behind_lines, has_no_value, last_line_end, records
 from cratepy.records import dataclass
 
-#: Looked for in this order if a header has no comma.
-_OTHER_DELIMITERS: Final = (";", "\t", "|")
-#: Excel's own way to say it, in a line above the header.
-_SAID: Final = re.compile('"?sep=([ !#-~\t])"?(?=[\r\n]|\\Z)')
 #: Bytes in which the header is looked for, unless it is longer; and records below it that are looked at.
 HEADER_BYTES: Final = 64 * 1024
 _RECORDS_BELOW: Final = 10
@@ -41,60 +35,65 @@ class Header:
     line: int = 0
     #: The first rows below it, for the message that asks whether one of them is the header.
     below: tuple[Record, ...] = ()
+    #: The names that were given to repeated columns, each with the name that the file has.
+    renamed: tuple[tuple[str, str], ...] = ()
+    #: What was guessed about the file, for the client.
+    notices: tuple[str, ...] = ()
 
 
 def read_header(
-    data: bytes, first_line: int, delimiter: str | None, encoding: Encoding, *, has_header: bool
+    data: bytes, first_line: int, delimiter: str, encoding: Encoding, *, has_header: bool
 ) -> tuple[Header | None, int]:
-    """The header in the first lines of a file, None if they are blank, and how many lines it takes. Raises BadCopyFileFormat.
+    """Return the header in the first lines of a file, or None if they are blank, and how many lines it takes.
 
-    Without ``delimiter`` the file shows it.
+    Raises BadCopyFileFormat.
     """
+    if not has_header:
+        return Header(delimiter), 0
     end = last_line_end(data, HEADER_BYTES) or last_line_end(data, _LONG_HEADER_BYTES)
-    if not end and has_header and len(data) > _LONG_HEADER_BYTES:
+    if not end and len(data) > _LONG_HEADER_BYTES:
         raise BadCopyFileFormat(f"line {first_line}, the header, is longer than {_LONG_HEADER_BYTES} bytes")
     text = as_text(data[: end or _LONG_HEADER_BYTES])
-    said = _SAID.match(text)
-    above = 0 if said is None else 1
-    text = text if said is None else text[said.end() :].removeprefix("\r").removeprefix("\n")
-    delimiter = delimiter or (said.group(1) if said is not None else None)
-    if not has_header:
-        return Header(delimiter or ","), above
-    delimiter = delimiter or _likely_delimiter(text)
-    found = records(text, delimiter, first_line + above, is_regular=False)
+    found = records(text, delimiter, first_line, is_regular=False)
     record = next((record for record in found if not record.is_blank), None)
     if record is None:
-        return None, above + line_ends(text)
+        return None, line_ends(text)
     below = tuple(islice(found, _RECORDS_BELOW))
-    lines = below[0].line - first_line if below else above + line_ends(text) + 1
+    lines = below[0].line - first_line if below else line_ends(text) + 1
     error = record.error
     if not is_readable(as_text(data[: behind_lines(data, lines)])):
         error = unreadable(as_text(data), first_line, encoding)
     if error is not None:
         raise BadCopyFileFormat(f"{error.message}; line {record.line} was taken for the header")
-    return Header(delimiter, _names(record, below), record.line, below), lines
+    written = _names(record, below)
+    names = number_repeated_names(written)
+    renamed = tuple((new, old) for new, old in zip(names, written, strict=True) if new != old)
+    notices = tuple(f"the header repeats the name '{old}'; that column is called '{new}'" for new, old in renamed[:1])
+    return Header(delimiter, names, record.line, below, renamed, notices), lines
+
+
+def number_repeated_names(names: Sequence[str]) -> tuple[str, ...]:
+    """Return distinct names: the second ``name`` becomes ``name_2``, the third ``name_3``. Empty names stay."""
+    taken, counts, distinct = set(names), Counter[str](), []
+    for name in names:
+        counts[name] += 1
+        new_name = name
+        if name and counts[name] > 1:
+            while (new_name := f"{name}_{counts[name]}") in taken:
+                counts[name] += 1
+            taken.add(new_name)
+        distinct.append(new_name)
+    return tuple(distinct)
 
 
 def _names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
     names = tuple(name.strip() for name in record.cells)
-    seen: set[str] = set()
-    for name in filter(None, names):
-        if name in seen:
-            raise BadCopyFileFormat(f"line {record.line}, the header, has the name '{name}' twice")
-        seen.add(name)
     if below and has_no_value(below[0].cells[len(names) :]):
         # The rows end in a delimiter, the header does not.
         names += ("",) * (len(below[0].cells) - len(names))
-    if len(names) > HEADER_BYTES or len(seen) > limits.FILE_COLUMNS_MAX:
+    if len(names) > HEADER_BYTES or sum(map(bool, names)) > limits.FILE_COLUMNS_MAX:
         raise BadCopyFileFormat(f"line {record.line}, the header, has more than {limits.FILE_COLUMNS_MAX} columns")
     return names
-
-
-def _likely_delimiter(text: str) -> str:
-    """A comma, unless the first line has none but one of the others."""
-    line = text.lstrip("\r\n").split("\n", 1)[0].split("\r", 1)[0]
-    others = [delimiter for delimiter in _OTHER_DELIMITERS if delimiter in line]
-    return others[0] if len(others) == 1 and "," not in line else ","
 
 
 def table_names(names: Sequence[str], known: Collection[str]) -> tuple[str, ...]:
@@ -110,7 +109,17 @@ def table_names(names: Sequence[str], known: Collection[str]) -> tuple[str, ...]
     return tuple(found)
 
 
-def unknown_name(name: str, header: Header, known: Collection[str]) -> str:
+def unknown_name_error(name: str, header: Header, known: Collection[str]) -> CrateError:
+    """Return the error for a name of the header that is not a column of the table."""
+    if repeated := dict(header.renamed).get(name):
+        return BadCopyFileFormat(
+            f"line {header.line}, the header, has the name '{repeated}' twice, and the table has no column {name} "
+            "for the repetition; to leave it out, list the columns to import"
+        )
+    return ColumnUnknown(_unknown_name(name, header, known))
+
+
+def _unknown_name(name: str, header: Header, known: Collection[str]) -> str:
     """The message for a name of the header that is no column of the table, and what may be done about it."""
     message = f"Column {name} unknown"
     if not header.line:

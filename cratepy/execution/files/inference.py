@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Final
 
 import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError
+from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError, SQLParseError
 from cratepy.execution.files.chunks import Chunk, beginning, opened, parquet_file, read_chunks
 from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
 from cratepy.execution.files.encodings import as_text
-from cratepy.execution.files.json_rows import json_by_line, json_lines
+from cratepy.execution.files.header import number_repeated_names
+from cratepy.execution.files.json_rows import json_by_line
 from cratepy.execution.files.json_types import (
     close_type,
     group_by_key,
@@ -27,9 +26,10 @@ from cratepy.execution.files.json_types import (
     widen_for,
 )
 from cratepy.execution.files.long_numbers import Digits, has_long_fractions
-from cratepy.execution.files.options import copy_options
+from cratepy.execution.files.options import CopyOptions, copy_options
 from cratepy.execution.files.parquet_rows import column_type
-from cratepy.execution.files.records import Record, records
+from cratepy.execution.files.parquet_values import SeenValues
+from cratepy.execution.files.path_columns import infer_folder_types
 from cratepy.execution.files.scans import csv_names, existing_files, in_file, layout_of, raise_first_error
 from cratepy.execution.files.sources import SourceFile
 from cratepy.execution.files.text_types import Decision, TextColumn
@@ -43,13 +43,10 @@ from cratepy.model.types import (
     DataType,
 )
 
-#: Records by which the delimiter and the header are found.
-_FIRST_RECORDS: Final = 50
-
 
 def describe(call: FileCall, outside: Outside) -> FileTable:
     """Raises CrateErrors that name the file and the line."""
-    options: dict[str, SettingValue] = {"empty_string_as_null": True, **dict(call.options)}
+    options: dict[str, SettingValue] = {"empty_string_as_null": True, "auto_detect": True, **dict(call.options)}
     checked = copy_options(options, None)
     survey = _Survey(options, call.sample_rows)
     if checked.format in (None, "csv"):
@@ -58,21 +55,23 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
         if re.search(r"\.(nd)?jsonl?(\.gz|\.zst)?$", first.uri):
             options.setdefault("format", "json")
         with in_file(first):
-            survey.look_at_beginning(as_text(beginning(first, checked)))
-    for file in existing_files(call.uris, copy_options(options, None), outside):
+            options.setdefault("format", _detect_format(as_text(beginning(first, checked))))
+    files = existing_files(call.uris, copy_options(options, None), outside)
+    for file in files:
         with in_file(file):
             survey.look_at(file)
     if survey.needs_digits():
         # Counting the digits of every number in JSON is slow, and few files have a number that needs it.
         survey = _Survey(options, call.sample_rows, notices=survey.notices, counts_digits=True)
-        for file in existing_files(call.uris, copy_options(options, None), outside):
+        for file in files:
             with in_file(file):
                 survey.look_at(file)
     decisions = survey.decide()
     if not decisions:
         raise BadCopyFileFormat(f"{file.uri} is empty: it has no columns")
     names = _sql_names(list(decisions), normalizes=call.normalizes_names)
-    if unknown := {one.name for one in call.types + call.guessed_types} - set(names):
+    of_paths = tuple(_path_columns(files, checked, call, {*names, *decisions}))
+    if unknown := {one.name for one in call.types + call.guessed_types} - {*names, *(c.name for c in of_paths)}:
         raise ColumnUnknown(f"Column {min(unknown)} of types is unknown; {file.uri} has {', '.join(names)}")
     given, earlier = ({one.name: one.type for one in types} for types in (call.types, call.guessed_types))
     columns = tuple(
@@ -90,9 +89,9 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
     return FileTable(
         uris=call.uris,
         options=options,
-        columns=columns,
+        columns=columns + of_paths,
         missing_words=tuple(sorted({word for column in typed for word in column.missing_words})),
-        notices=(*survey.notices, *doubts),
+        notices=(*dict.fromkeys(survey.notices), *doubts),
         rows=None if survey.is_partial else survey.rows,
         converted=tuple(c.source for c in columns if survey.stored_types.get(c.source) != {c.type}),
     )
@@ -115,60 +114,65 @@ class _Survey:
         self._rows_max = rows_max
         self._types: dict[str, DataType] = {}
         self._unnamed: set[str] = set()
+        #: By column of Parquet files: its types in the order of the files, and what its values have shown.
+        self._arrow_types: dict[str, dict[pa.DataType, None]] = {}
+        self._seen: dict[str, SeenValues] = {}
+        self._first_uri = ""
         self.texts: dict[str, TextColumn] = {}
         self.stored_types: dict[str, set[DataType]] = {}
         self.notices = list(notices)
         self.rows = 0
         self.is_partial = False
 
-    def look_at_beginning(self, text: str) -> None:
-        options = self._options
-        options.setdefault(
-            "format", "parquet" if text == "PAR1" else "json" if re.match(r"[\s\[]*[{\]]", text) else "csv"
-        )
-        checked = copy_options(options, None)
-        if checked.format != "csv" or text.lstrip('"').startswith("sep="):
-            return
-        tables = {
-            delimiter: [
-                record
-                for record in islice(records(text, delimiter, 1, is_regular=False), checked.skip_lines + _FIRST_RECORDS)
-                if not record.is_blank and record.line > checked.skip_lines
-            ]
-            for delimiter in checked.delimiter or ",;\t|"
-        }
-        options["delimiter"] = delimiter = max(tables, key=lambda one: _regularity(tables[one]))
-        header = _header(tables[delimiter])
-        if header is None or not checked.has_header:
-            return
-        first = tables[delimiter][0]
-        if "skip" in options or (_has_numbers(header) and sum(map(bool, first.cells)) > 1):
-            header = first
-        if header is not first:
-            options["skip"] = header.line - 1
-            self.notices.append(f"line {header.line} is taken for the header; say skip => 0 if the first one is")
-        if _has_numbers(header) and "header" not in options:
-            self.notices.append(
-                f"line {header.line} has numbers and is taken for the header; say header => false if it is a row"
-            )
-
     def look_at(self, file: SourceFile) -> None:
         trio.from_thread.check_cancelled()
         if file.format == "parquet":
             with opened(file) as raw, parquet_file(file, raw) as parquet:
                 self.rows += parquet.metadata.num_rows
-                for field in parquet.schema_arrow:
-                    self._note(field.name, column_type(field.type))
-                    self.stored_types.setdefault(field.name, set()).add(column_type(field.type))
+                schema = parquet.schema_arrow
+            fields = dict(zip(number_repeated_names(schema.names), schema.types, strict=True))
+            for name, arrow_type in fields.items():
+                self._note(name, UNDEFINED)
+                self._arrow_types.setdefault(name, {})[arrow_type] = None
+                self._seen.setdefault(name, SeenValues(narrows_decimals=self._rows_max is None))
+            self._look_at_values(file, fields)
         elif not self.is_partial:
             with contextlib.closing(read_chunks(file, copy_options(self._options, None))) as chunks:
                 for chunk in chunks:
                     trio.from_thread.check_cancelled()
+                    self._note_guesses(file, chunk)
                     wanted = None if self._rows_max is None else self._rows_max - self.rows
                     self.rows += self._json(chunk, wanted) if chunk.header is None else self._csv(chunk, wanted)
                     self.is_partial = self._rows_max is not None and self.rows >= self._rows_max
                     if self.is_partial:
                         break
+
+    def _look_at_values(self, file: SourceFile, fields: Mapping[str, pa.DataType]) -> None:
+        """Read a sample of those columns of a Parquet file whose types depend on their values."""
+        names = {name for name, arrow_type in fields.items() if self._seen[name].depends_on_values(arrow_type)}
+        if not names:
+            return
+        with contextlib.closing(read_chunks(file, copy_options(self._options, None), names)) as chunks:
+            for chunk in chunks:
+                trio.from_thread.check_cancelled()
+                assert isinstance(chunk.data, pa.RecordBatch)
+                for name in names:
+                    self._seen[name].look_at(chunk.data.column(name))
+                is_enough = self._rows_max is not None and chunk.first_line + len(chunk.data) > self._rows_max
+                if is_enough or not any(self._seen[name].depends_on_values(fields[name]) for name in names):
+                    return
+
+    def _note_parquet_types(self) -> None:
+        for name, arrow_types in self._arrow_types.items():
+            for arrow_type in arrow_types:
+                self._note(name, column_type(arrow_type, self._seen[name]))
+                self.stored_types.setdefault(name, set()).add(column_type(arrow_type))
+
+    def _note_guesses(self, file: SourceFile, chunk: Chunk) -> None:
+        """Keep the notices of the first file. The scan reports those of the others, each with its name."""
+        self._first_uri = self._first_uri or file.uri
+        if chunk.header is not None and file.uri == self._first_uri:
+            self.notices += (notice for notice in chunk.header.notices if notice not in self.notices)
 
     def _csv(self, chunk: Chunk, wanted: int | None) -> int:
         assert chunk.header is not None
@@ -177,18 +181,21 @@ class _Survey:
         for name in names:
             self._note(name, TEXT)
         parsed = parse_csv(chunk, names, names, layout_of(()), options, CsvMemory("texts"), unknown="ignored")
-        raise_first_error(parsed)
+        if not options.ignore_errors:
+            raise_first_error(parsed)
         for name, values in zip(names, parsed.columns, strict=True):
             self.texts.setdefault(name, TextColumn(self._options)).look_at(pa.array(values[:wanted], pa.string()))
         return parsed.count
 
     def _json(self, chunk: Chunk, wanted: int | None) -> int:
         rows = []
-        data = json_lines(chunk.data)
+        data, ignores_errors = chunk.data, copy_options(self._options, None).ignore_errors
         keeps_digits = has_long_fractions(data)
         self._has_long_fractions |= keeps_digits
         for line, row in islice(json_by_line(data, chunk, keeps_digits=keeps_digits), wanted):
             if isinstance(row, CrateError):
+                if ignores_errors:
+                    continue
                 raise type(row)(f"line {line}: {row.message}")
             rows.append(row)
         for name, values in group_by_key(rows).items():
@@ -204,10 +211,11 @@ class _Survey:
 
     def needs_digits(self) -> bool:
         """Tell whether a column of JSON has numbers that only a NUMERIC holds."""
-        return not self.stored_types and any(map(needs_digits, self._types.values()))
+        return not self._arrow_types and any(map(needs_digits, self._types.values()))
 
     def decide(self) -> dict[str, Decision]:
         """Decide each column, by its name in the files. Cells without a name and without a value are no column."""
+        self._note_parquet_types()
         return {
             name: self.texts[name].decide()
             if kind == TEXT and name in self.texts
@@ -236,26 +244,29 @@ class _Survey:
         )
 
 
-def _has_numbers(row: Record) -> bool:
-    return any(re.fullmatch(r"[\d.,:/ -]*\d", cell) for cell in row.cells)
+def _detect_format(beginning: str) -> str:
+    return "parquet" if beginning == "PAR1" else "json" if re.match(r"[\s\x1e\[]*[{\]]", beginning) else "csv"
 
 
-def _regularity(rows: Sequence[Record]) -> tuple[int, int]:
-    """How many rows have the most common number of cells above one, and that number; nothing if they are a minority."""
-    count, width = max(
-        ((n, width) for width, n in Counter(len(row.cells) for row in rows).items() if width > 1), default=(0, 0)
-    )
-    return (count, width) if count and (2 * count >= len(rows) or len(rows[0].cells) > 1) else (0, 0)
+def _path_columns(
+    files: Sequence[SourceFile], options: CopyOptions, call: FileCall, content: Collection[str]
+) -> Iterator[FileColumn]:
+    """Yield the columns for partition folders and the file's name. Those that no option asks for are hidden.
 
-
-def _header(rows: Sequence[Record]) -> Record | None:
-    """The first row that is no title: a title fills one cell, or a few of many."""
-    filled = [sum(bool(cell.strip()) for cell in row.cells) for row in rows]
-    most = min(max(filled, default=0), _regularity(rows)[1])
-    pairs = zip(rows, filled, strict=True)
-    return next(
-        (row for row, count in pairs if 2 * count > most or (len(row.cells) >= most and row.cells[-1:] != [""])), None
-    )
+    ``content`` are the names of the files' own columns, which take precedence.
+    """
+    given, taken = {one.name: one.type for one in call.types}, set(content)
+    folders = infer_folder_types(files, options)
+    for name, source in zip(_sql_names(list(folders), normalizes=call.normalizes_names), folders, strict=True):
+        if taken.isdisjoint((name, source)):
+            taken |= {name, source}
+            kind, is_hidden = given.get(name, folders[source]), not options.hive_partitioning
+            yield FileColumn(name, source, kind, origin="folder", is_hidden=is_hidden)
+    name = options.filename_column or "filename"
+    if name not in taken:
+        yield FileColumn(name, name, TEXT, origin="name", is_hidden=options.filename_column is None)
+    elif options.filename_column is not None:
+        raise SQLParseError(f"The files already have a column {name}; choose another, as in filename => 'source'")
 
 
 def _sql_names(sources: list[str], *, normalizes: bool) -> list[str]:

@@ -2,8 +2,7 @@
 
 In: a chunk of whole lines. Out: a :class:`~cratepy.execution.files.blocks.ParsedBlock`. Three ways, each ten times as fast as
 the next one: Arrow's reader with the columns' types; a decoder that knows the columns' names; line by line, so that errors have
-line numbers. The last one also takes lists of objects, on a line or with a line for each of their objects, because that is what
-programs write that know only one kind of JSON.
+line numbers. ``json_splitting`` has already put each row of the file on a line of its own.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from cratepy.errors import BadCopyFileFormat, CrateError
 from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, check_new_columns, of_type
 from cratepy.execution.files.chunks import Chunk
 from cratepy.execution.files.encodings import as_text, count_pairs, is_utf8, line_ends, unreadable
+from cratepy.execution.files.json_splitting import JsonRows, JsonSplitter
 from cratepy.execution.files.long_numbers import EXACT_JSON, has_long_fractions
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
@@ -85,21 +85,12 @@ def _arrow_json(data: bytes, schema: pa.Schema) -> pa.Table | None:
         return None
 
 
-def json_lines(data: bytes) -> bytes:
-    """With a line feed at the end of each line."""
-    if b"\r" in data and data.count(b"\r") != count_pairs(data, b"\r\n"):
-        # No string of JSON holds a line end.
-        data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
-    return data
-
-
 def parse_json(
     chunk: Chunk, wanted: Sequence[str], layout: TableLayout, memory: JsonMemory, *, unknown: UnknownNames
 ) -> ParsedBlock:
     """A chunk of lines with one object each."""
-    data, first_line = chunk.data, chunk.first_line
+    data = chunk.data
     assert isinstance(data, bytes)
-    data = json_lines(data)
     if not is_utf8(data):
         return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     if memory.keeps_digits and has_long_fractions(data):
@@ -112,7 +103,7 @@ def parse_json(
         if table is not None and table.num_rows == lines and not _may_have_rounded(table, layout):
             memory.schemas = [schema]
             columns = [of_type(table.column(name), layout.column(name).type) for name in wanted]
-            return ParsedBlock(lines, tuple(wanted), columns, lambda row: first_line + row)
+            return ParsedBlock(lines, tuple(wanted), columns, chunk.line_of)
     return _parse_objects(data, lines, wanted, layout, chunk, memory.decoder, unknown=unknown)
 
 
@@ -150,7 +141,7 @@ def _parse_objects(
             absent[name] = missing
             for row in missing:
                 values[row] = None
-    return ParsedBlock(len(rows), tuple(wanted), columns, lambda row: chunk.first_line + row, {}, absent)
+    return ParsedBlock(len(rows), tuple(wanted), columns, chunk.line_of, {}, absent)
 
 
 def _parse_any_json(
@@ -216,19 +207,20 @@ def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | N
 
 
 def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
-    """Each object with its line, or why the line has none. Blank lines have none either, and that is no error.
+    """Each object with its line, or why the line has none.
 
     With ``keeps_digits``, which is slower, a fraction that double precision would change is a Decimal.
     """
     decoder = EXACT_JSON if keeps_digits else _DECODER
     no_text: CrateError | None = None
     start = 0
-    for line, text in enumerate(data.split(b"\n"), chunk.first_line):
+    for index, text in enumerate(data.removesuffix(b"\n").split(b"\n")):
+        line = chunk.line_of(index)
         next_start = start + len(text) + 1
         try:
             found = _objects_of(text, decoder)
         except msgspec.DecodeError as error:
-            yield line, BadCopyFileFormat(f"JSON parser error: {error}")
+            yield line, BadCopyFileFormat(chunk.faults.get(index) or f"JSON parser error: {error}")
         except RecursionError:
             yield line, BadCopyFileFormat("JSON parser error: the values are nested too deeply")
         except UnicodeDecodeError:
@@ -243,21 +235,14 @@ def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[t
 
 
 def _objects_of(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
-    """The objects of a line: one, or those of a list that begins or ends here or further up or down."""
+    """Return the values of a line. It has several if objects follow each other in what looked like JSON Lines."""
     try:
-        found = _decode(line, decoder)
+        return [_decode(line, decoder)]
     except msgspec.DecodeError:
-        text = line.strip()
-        if text in (b"", b"[", b"]", b"],"):
-            return []
-        inner = text.removeprefix(b"[").removesuffix(b",").removesuffix(b"]").strip()
-        if inner == text or not inner.startswith(b"{"):
+        rows = JsonSplitter().split(line + b"\n", 1, is_last=True) if line.startswith(b"{") else JsonRows()
+        if len(rows.texts) < 2:
             raise
-        return [_decode(inner, decoder)]
-    if type(found) is dict:
-        return [found]
-    is_list = isinstance(found, list) and found and all(isinstance(item, dict) for item in found)
-    return found if is_list else [found]
+    return [_decode(text.encode("latin-1"), decoder) for text in rows.texts]
 
 
 def _decode(text: bytes, decoder: msgspec.json.Decoder[Any]) -> Any:

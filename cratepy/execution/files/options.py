@@ -7,6 +7,7 @@ Source: CrateDB docs, "COPY FROM"; ``date_order`` has the words of PostgreSQL's 
 
 from __future__ import annotations
 
+import string
 from collections.abc import Mapping
 from dataclasses import field
 from typing import Final
@@ -23,6 +24,7 @@ _OPTIONS: Final = frozenset(
     {
         "bulk_size", "fail_fast", "wait_for_completion", "shared", "num_readers", "compression", "overwrite_duplicates",
         "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order", "null_string",
+        "comment", "escape", "auto_detect", "ignore_errors", "filename", "hive_partitioning",
         "unquoted_empty_as_null", "validation", *BUCKET_OPTIONS,
     }
 )  # fmt: skip
@@ -39,6 +41,18 @@ class CopyOptions:
     delimiter: str | None = None
     has_header: bool = True
     skip_lines: int = 0
+    #: What a comment line begins with, and the escape character. An empty string says that the file has none.
+    comment: str | None = None
+    escape: str | None = None
+    #: Whether title lines are looked for, and the delimiter is chosen by the rows and not by the header alone.
+    auto_detect: bool = False
+    #: Whether rows with errors are skipped and reported.
+    ignore_errors: bool = False
+    #: The column that gets the name of each row's file.
+    filename_column: str | None = None
+    hive_partitioning: bool | None = None
+    #: The names of the options that the statement has.
+    given: frozenset[str] = frozenset()
     #: Python's name of the codec.
     encoding: str | None = None
     #: ``.`` or ``,``
@@ -80,12 +94,25 @@ def copy_options(options: Mapping[str, SettingValue], format: str | None) -> Cop
     if named is not None and str(named).lower() not in _FORMATS:
         raise SQLParseError(f"Unsupported input format {named}; supported are {', '.join(_FORMATS)}")
     encoding = options.get("encoding")
+    ignore_errors = _boolean(options, "ignore_errors", default=False)
+    fail_fast = _boolean(options, "fail_fast", default="ignore_errors" in options and not ignore_errors)
+    if ignore_errors and fail_fast:
+        raise SQLParseError("The options ignore_errors and fail_fast contradict each other")
     return CopyOptions(
         format=None if named is None else str(named).lower(),
         is_gzip=True if compression == "gzip" else None,
         delimiter=_delimiter(options.get("delimiter")),
         has_header=_boolean(options, "header", default=True),
         skip_lines=_number(options, "skip", 0),
+        comment=_comment(options.get("comment")),
+        escape=_escape(options),
+        auto_detect=_boolean(options, "auto_detect", default=False),
+        ignore_errors=ignore_errors,
+        filename_column=_filename_column(options),
+        hive_partitioning=_boolean(options, "hive_partitioning", default=False)
+        if "hive_partitioning" in options
+        else None,
+        given=frozenset(options),
         encoding=None if encoding is None else codec_name(str(encoding)),
         decimal_separator=_one_of(options, "decimal_separator", ".", ","),
         date_order=_one_of(options, "date_order", "ymd", "dmy", "mdy"),
@@ -95,7 +122,7 @@ def copy_options(options: Mapping[str, SettingValue], format: str | None) -> Cop
         is_shared=_boolean(options, "shared", default=False) if "shared" in options else None,
         readers_max=_number(options, "num_readers", 0) or None,
         overwrite_duplicates=_boolean(options, "overwrite_duplicates", default=False),
-        fail_fast=_boolean(options, "fail_fast", default=False),
+        fail_fast=fail_fast,
         bulk_rows=max(1, _number(options, "bulk_size", limits.COPY_BULK_ROWS)),
     )
 
@@ -108,6 +135,34 @@ def _delimiter(value: SettingValue) -> str | None:
     if len(delimiter) != 1 or not delimiter.isascii() or delimiter in _NO_DELIMITERS:
         raise SQLParseError(f"Invalid value for argument 'delimiter': '{value}' is not one character of ASCII")
     return delimiter
+
+
+def _comment(value: SettingValue) -> str | None:
+    if value is not None and (not isinstance(value, str) or not value.isprintable() or value.startswith('"')):
+        raise SQLParseError(
+            f"Invalid value for argument 'comment': {value}; it is what a comment begins with, like '#'"
+        )
+    return value
+
+
+def _escape(options: Mapping[str, SettingValue]) -> str | None:
+    value = options.get("escape")
+    if value is None:
+        return None
+    is_sign = isinstance(value, str) and len(value) <= 1 and value in string.punctuation
+    if not is_sign or value in set(str(options.get("delimiter") or ",;|")):
+        raise SQLParseError(
+            f"Invalid value for argument 'escape': '{value}' is not one punctuation mark other than the delimiter"
+        )
+    return str(value)
+
+
+def _filename_column(options: Mapping[str, SettingValue]) -> str | None:
+    """Return the name of the column for ``filename = true`` or ``filename = 'name'``."""
+    value = options.get("filename")
+    if isinstance(value, str) and value and value.lower() not in ("true", "t", "false", "f"):
+        return value
+    return "filename" if _boolean(options, "filename", default=False) else None
 
 
 def _null_strings(options: Mapping[str, SettingValue]) -> tuple[str, ...]:

@@ -6,24 +6,29 @@ table does not have get the types of the file; those that no column can have (ti
 
 from __future__ import annotations
 
-import datetime
-from collections.abc import Sequence
-from decimal import Decimal
+import re
+import uuid
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
 from cratepy.execution.files.blocks import ParsedBlock, UnknownNames, check_new_columns
+from cratepy.execution.files.parquet_values import CONTROL_CHARACTER, SeenValues, is_binary
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.values import at_rest
-from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, MS_PER_DAY, TEXT_KINDS
+from cratepy.model.arrow import MS_PER_DAY, TEXT_KINDS
+from cratepy.model.canonical_texts import bytea_text
+from cratepy.model.guesses import is_guessed_at
 from cratepy.model.names import check_key_name
-from cratepy.model.schema import ColumnDefinition
+from cratepy.model.schema import ColumnDefinition, Keys
 from cratepy.model.types import (
     BIGINT,
     BOOLEAN,
     BYTE,
+    BYTEA,
     DATE,
     DOUBLE,
     INTEGER,
@@ -38,6 +43,7 @@ from cratepy.model.types import (
     DataType,
     Field,
     array_of,
+    innermost,
     is_open,
     numeric,
     object_of,
@@ -50,26 +56,27 @@ _TYPES: Final[dict[pa.DataType, DataType]] = {
     pa.int64(): BIGINT, pa.uint8(): SMALLINT, pa.uint16(): INTEGER, pa.uint32(): BIGINT, pa.uint64(): numeric(20),
     pa.float16(): REAL, pa.float32(): REAL, pa.float64(): DOUBLE, pa.date32(): DATE, pa.date64(): DATE, pa.uuid(): UUID,
 }  # fmt: skip
-_EPOCH: Final = datetime.datetime(1970, 1, 1)
-_MILLISECOND: Final = datetime.timedelta(milliseconds=1)
 
 
-def column_type(arrow_type: pa.DataType) -> DataType:
-    """The type of a new column with such values; undefined if they can only be NULL."""
+def column_type(arrow_type: pa.DataType, seen: SeenValues | None = None) -> DataType:
+    """Return the type of a new column with such values; undefined if they can only be NULL."""
+    seen = seen or SeenValues()
+    if is_binary(arrow_type):
+        return BYTEA if seen.has_bytes else TEXT
     if arrow_type in _TYPES:
         return _TYPES[arrow_type]
     if pa.types.is_dictionary(arrow_type):
-        return column_type(arrow_type.value_type)
+        return column_type(arrow_type.value_type, seen)
     if pa.types.is_timestamp(arrow_type):
         return TIMESTAMP if arrow_type.tz is None else TIMESTAMPTZ
     if pa.types.is_decimal(arrow_type):
-        return numeric(min(arrow_type.precision, DECIMAL128_DIGITS_MAX), arrow_type.scale)
+        return seen.choose_decimal_type(arrow_type.precision, arrow_type.scale)
     if _is_list(arrow_type):
-        return array_of(column_type(arrow_type.value_type))
+        return array_of(column_type(arrow_type.value_type, seen))
     if pa.types.is_map(arrow_type):
         return OBJECT
     if pa.types.is_struct(arrow_type):
-        parts = [Field(part.name, column_type(part.type)) for part in arrow_type if is_key(part.name)]
+        parts = [Field(part.name, column_type(part.type, seen)) for part in arrow_type if is_key(part.name)]
         return object_of(tuple(part for part in parts if not is_open(part.type)))
     return TEXT
 
@@ -127,7 +134,7 @@ def _of_parquet(
     data_type = UNDEFINED if column is None else column.type
     try:
         array = array.cast(_plain_type(array.type), safe=False)
-        if pa.types.is_binary(array.type):
+        if pa.types.is_binary(array.type) and data_type.kind not in ("bytea", "uuid"):
             array = array.cast(pa.string())
         # Arrow's reader does not look whether texts are UTF-8.
         if is_utf8(array):
@@ -137,71 +144,149 @@ def _of_parquet(
                 return at_rest(array, data_type)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
         pass  # Some value does not fit: each is looked at.
-    values: list[Any] = []
-    for row, value in enumerate(_python_values(array)):
+    convert = _make_converter(array.type, data_type, column, ())
+    array = array.cast(_map_types(array.type, _time_as_timestamp)).cast(_map_types(array.type, _time_as_integer))
+    values = _python_values(array)
+    for row, value in enumerate(values):
         try:
-            values.append(raw_value(value))
-        except UnicodeDecodeError:
-            errors.setdefault(row, ConversionError("Cannot cast a binary value to type `text`: it is not UTF-8"))
-            values.append(None)
+            if isinstance(value, CrateError):
+                raise value
+            values[row] = convert(value)
+        except CrateError as error:
+            errors.setdefault(row, error)
+            values[row] = None
     return values
 
 
 def _python_values(array: pa.Array) -> list[Any]:
-    """A value with a text that is not UTF-8 is given as the bytes of that text."""
+    """Return the values, with an error in place of each that Python cannot hold."""
     try:
         return list(array.to_pylist())
-    except UnicodeDecodeError as error:
+    except (ValueError, OverflowError) as error:
         if len(array) == 1:
-            return [error.object]
+            reason = "it is not UTF-8" if isinstance(error, UnicodeDecodeError) else str(error)
+            return [ConversionError(f"Cannot read a value of Parquet type {array.type}: {reason}")]
     middle = len(array) // 2
     return _python_values(array[:middle]) + _python_values(array[middle:])
 
 
+def _make_converter(
+    arrow_type: pa.DataType, data_type: DataType, column: ColumnDefinition | None, keys: Keys
+) -> Callable[[Any], Any]:
+    """Return a function that turns a Python value of the Arrow type into a raw value, as JSON would have it."""
+    convert: Callable[[Any], Any]
+    if pa.types.is_map(arrow_type):
+        of_key = _make_converter(arrow_type.key_type, UNDEFINED, None, ())
+        # A map declares no keys. Its bytes were stored in hex, so that is what a text key stands for.
+        by_key = {
+            field.name: _make_converter(arrow_type.item_type, field.type, column, (*keys, field.name))
+            for field in data_type.fields
+            if innermost(field.type).kind != "text"
+        }
+        of_item = _make_converter(arrow_type.item_type, UNDEFINED, None, ())
+
+        def convert(pairs: Any) -> Any:
+            named = {str(of_key(key)): item for key, item in pairs}
+            if len(named) < len(pairs):
+                raise ConversionError("Cannot cast a map to type `object`: it has a key twice")
+            return {key: by_key.get(key, of_item)(item) for key, item in named.items()}
+
+    elif _is_list(arrow_type):
+        of_element = _make_converter(arrow_type.value_type, data_type.element or UNDEFINED, column, keys)
+
+        def convert(elements: Any) -> Any:
+            return list(map(of_element, elements))
+
+    elif pa.types.is_struct(arrow_type):
+        of_parts = {
+            part.name: _make_converter(part.type, data_type.field(part.name) or UNDEFINED, column, (*keys, part.name))
+            for part in arrow_type
+        }
+
+        def convert(parts: Any) -> Any:
+            return {name: of_parts[name](part) for name, part in parts.items()}
+
+    elif is_binary(arrow_type):
+        convert = partial(_convert_bytes, data_type)
+    elif pa.types.is_decimal(arrow_type):
+        # The casts of declared types take the digits as text. The rule for guessed types takes a Decimal.
+        if data_type.is_numeric and column is not None and is_guessed_at(column, keys):
+            return _unchanged
+        convert = "{:f}".format
+    elif pa.types.is_time(arrow_type):
+        convert = _format_time
+    elif pa.types.is_duration(arrow_type) or isinstance(arrow_type, pa.BaseExtensionType):
+        convert = str
+    else:
+        return _unchanged
+    return lambda value: None if value is None else convert(value)
+
+
+def _unchanged(value: Any) -> Any:
+    return value
+
+
+def _format_time(microseconds: int) -> str:
+    seconds, fraction = divmod(microseconds, 1_000_000)
+    return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}" + (f".{fraction:06}" if fraction else "")
+
+
+def _convert_bytes(data_type: DataType, value: bytes) -> str:
+    if data_type.kind == "bytea":
+        return bytea_text(value)
+    if data_type.kind == "uuid" and len(value) == 16:
+        return str(uuid.UUID(bytes=value))
+    try:
+        text = value.decode()
+    except UnicodeDecodeError:
+        if data_type == UNDEFINED:
+            return bytea_text(value)
+        raise ConversionError(f"Cannot cast a binary value to type `{data_type.name}`: it is not UTF-8") from None
+    return bytea_text(value) if data_type == UNDEFINED and re.search(CONTROL_CHARACTER, text) else text
+
+
 def _plain_type(arrow_type: pa.DataType) -> pa.DataType:
-    """The type without what only says how values are kept, and times in milliseconds, so that Python has all of them."""
-    if pa.types.is_dictionary(arrow_type):
-        return _plain_type(arrow_type.value_type)
+    """Return the type without what only says how values are kept, and with times in milliseconds."""
+    return _map_types(arrow_type, _plain_leaf_type)
+
+
+def _plain_leaf_type(arrow_type: pa.DataType) -> pa.DataType:
     if pa.types.is_timestamp(arrow_type):
         return pa.timestamp("ms")
     if pa.types.is_time(arrow_type):
         return pa.time64("us")
     if pa.types.is_duration(arrow_type):
         return pa.duration("ms")
-    if pa.types.is_large_string(arrow_type) or pa.types.is_string_view(arrow_type):
+    if (
+        pa.types.is_large_string(arrow_type)
+        or pa.types.is_string_view(arrow_type)
+        or isinstance(arrow_type, pa.JsonType)
+    ):
         return pa.string()
-    if pa.types.is_large_binary(arrow_type) or pa.types.is_fixed_size_binary(arrow_type):
-        return pa.binary()
+    return pa.binary() if is_binary(arrow_type) else arrow_type
+
+
+def _time_as_timestamp(arrow_type: pa.DataType) -> pa.DataType:
+    return pa.timestamp("ms") if pa.types.is_date(arrow_type) else arrow_type
+
+
+def _time_as_integer(arrow_type: pa.DataType) -> pa.DataType:
+    """Python's dates end with the year 9999 and its times before 24:00, so both are read as numbers."""
+    is_time = pa.types.is_date(arrow_type) or pa.types.is_timestamp(arrow_type) or pa.types.is_time(arrow_type)
+    return pa.int64() if is_time else arrow_type
+
+
+def _map_types(arrow_type: pa.DataType, change: Callable[[pa.DataType], pa.DataType]) -> pa.DataType:
+    """Return the type with each scalar type in it changed, and without dictionaries."""
+    if pa.types.is_dictionary(arrow_type):
+        return _map_types(arrow_type.value_type, change)
     if _is_list(arrow_type):
-        return pa.list_(_plain_type(arrow_type.value_type))
+        return pa.list_(_map_types(arrow_type.value_type, change))
     if pa.types.is_struct(arrow_type):
-        return pa.struct([(part.name, _plain_type(part.type)) for part in arrow_type])
+        return pa.struct([(part.name, _map_types(part.type, change)) for part in arrow_type])
     if pa.types.is_map(arrow_type):
-        return pa.map_(_plain_type(arrow_type.key_type), _plain_type(arrow_type.item_type))
-    return arrow_type
-
-
-def raw_value(value: Any) -> Any:
-    """A value of Arrow or of a driver as JSON would have it, which is how raw values are told."""
-    match value:
-        case None | bool() | int() | float() | str():
-            return value
-        case bytes():
-            return value.decode()
-        case datetime.datetime():
-            return (value - _EPOCH.replace(tzinfo=value.tzinfo and datetime.UTC)) // _MILLISECOND
-        case datetime.date():
-            return (datetime.datetime(value.year, value.month, value.day) - _EPOCH) // _MILLISECOND
-        case Decimal():
-            return format(value, "f")
-        case list() if value and isinstance(value[0], tuple):
-            return {str(raw_value(key)): raw_value(item) for key, item in value}
-        case list():
-            return [raw_value(item) for item in value]
-        case dict():
-            return {key: raw_value(item) for key, item in value.items()}
-        case _:
-            return str(value)
+        return pa.map_(_map_types(arrow_type.key_type, change), _map_types(arrow_type.item_type, change))
+    return change(arrow_type)
 
 
 def _is_cast_by_arrow(arrow_type: pa.DataType, data_type: DataType) -> bool:

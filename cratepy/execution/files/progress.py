@@ -11,6 +11,7 @@ from dataclasses import field
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.file_reports import FileReport
 from cratepy.records import dataclass
 
 
@@ -73,5 +74,7 @@ class CopyProgress:
     rows_failed: int = 0
     file: str = ""
     files: list[FileSummary] = field(default_factory=list)
+    #: What was guessed about the files, and with ``ignore_errors`` the rows that were skipped.
+    report: FileReport = field(default_factory=FileReport)
     #: By column: why its values may be read as something else than they are.
     doubts: dict[str, str] = field(default_factory=dict)

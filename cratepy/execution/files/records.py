@@ -146,7 +146,8 @@ def _any_records(text: str, delimiter: str, first_line: int) -> Iterator[Record]
         if span.misquoted is not None:
             opens = line + line_ends(text[place : span.misquoted])
             how = "never closes" if span.is_open else "does not close at the end of its cell"
-            yield Record(line, [], BadCopyFileFormat(f"A quote opens in line {opens} and {how}"))
+            hint = "; say escape = '\\' if a backslash protects quotes" if '\\"' in record else ""
+            yield Record(line, [], BadCopyFileFormat(f"A quote opens in line {opens} and {how}{hint}"))
         elif '"' in record:
             yield Record(line, [_unquoted(value) for value in cell.findall(record)])
         elif record:

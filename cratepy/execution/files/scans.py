@@ -1,4 +1,7 @@
-"""Reads files for a query: the parsers of COPY FROM, with a table that exists only in the plan. The first row that cannot be read fails it."""
+"""Reads files for a query, with the parsers of COPY FROM and a table that exists only in the plan.
+
+The first row that cannot be read fails the query, unless the option ``ignore_errors`` has such rows skipped.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
@@ -16,6 +20,7 @@ from cratepy.execution.access.pruning import column_ranges
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.engine.parquet import decoded_type
+from cratepy.execution.file_reports import FileReport
 from cratepy.execution.files.blocks import ParsedBlock
 from cratepy.execution.files.cells import read_texts
 from cratepy.execution.files.chunks import Chunk, opened, parquet_file, read_chunks
@@ -26,11 +31,12 @@ from cratepy.execution.files.header import HEADER_BYTES
 from cratepy.execution.files.json_rows import json_memory, parse_json
 from cratepy.execution.files.options import CopyOptions, copy_options
 from cratepy.execution.files.parquet_rows import parse_parquet
+from cratepy.execution.files.path_columns import may_have_matches, read_folder_values, show_path
 from cratepy.execution.files.records import records
 from cratepy.execution.files.sources import SourceFile, find_files
 from cratepy.execution.outside import Outside
 from cratepy.execution.writes.layout import TableLayout, make_layout
-from cratepy.execution.writes.values import column_of_raw_values
+from cratepy.execution.writes.values import column_of_raw_values, column_of_values, convert_raw
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_schema, arrow_type, stored_type
 from cratepy.model.external import FileColumn, FileTable
@@ -39,7 +45,7 @@ from cratepy.model.names import RelationName, quoted_name
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ExternalScan, ScanColumn, output_columns
 from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import TEXT
+from cratepy.model.types import TEXT, DataType
 
 #: Rather too few for a row of a file, so that large files are taken for many rows.
 _ROW_BYTES: Final = 8
@@ -53,7 +59,12 @@ _SAMPLE_HINT: Final = " (columns and types were inferred from the first rows; sa
 class FileScan:
     """One scan. :meth:`chunks` is for one thread at a time, :meth:`batch` for several."""
 
-    def __init__(self, scan: ExternalScan, table: FileTable, context: StatementContext, outside: Outside) -> None:
+    def __init__(
+        self, scan: ExternalScan, table: FileTable, context: StatementContext, outside: Outside, report: FileReport
+    ) -> None:
+        self._report = report
+        content = [column for column in table.columns if column.origin == "content"]
+        self._of_paths = {column.source: column for column in table.columns if column.origin != "content"}
         self._scan, self._table, self._outside = scan, table, outside
         self._options = replace(
             copy_options(table.options, None),
@@ -62,16 +73,35 @@ class FileScan:
             inferred_separators={c.source: c.decimal_separator for c in table.columns if c.decimal_separator},
             inferred_orders={c.source: c.date_order for c in table.columns if c.date_order},
         )
-        self._layout = layout_of(table.columns, checked=_find_checked_columns(table, self._options.format))
-        self._all = [column.source for column in table.columns]
-        self._wanted = [column.source for column in scan.columns] or self._all[:1]
-        self._ranges = [one for one in column_ranges(scan, context) if one.source not in table.converted]
+        self._layout = layout_of(content, checked=_find_checked_columns(table, self._options.format))
+        self._all = [column.source for column in content]
+        self._wanted = [c.source for c in scan.columns if c.source not in self._of_paths] or self._all[:1]
+        if self._options.ignore_errors:
+            # Which rows are skipped must not depend on the columns that a query happens to use.
+            self._wanted = self._all
+        ranges = [one for one in column_ranges(scan, context) if one.source not in table.converted]
+        self._ranges = [one for one in ranges if one.source not in self._of_paths]
+        self._path_ranges = [one for one in ranges if one.source in self._of_paths]
         self._csv = CsvMemory()
 
     def chunks(self) -> Iterator[tuple[SourceFile, Chunk]]:
+        types = {source: column.type for source, column in self._of_paths.items()}
         for file in existing_files(self._table.uris, self._options, self._outside):
+            if not may_have_matches(self._path_values(file), types, self._path_ranges):
+                continue
             with in_file(file):
-                yield from ((file, chunk) for chunk in read_chunks(file, self._options, self._wanted, self._ranges))
+                for chunk in read_chunks(file, self._options, self._wanted, self._ranges):
+                    for notice in chunk.header.notices if chunk.header else ():
+                        if notice not in self._table.notices:
+                            self._report.add_note(f"{file.uri}: {notice}")
+                    yield file, chunk
+
+    def _path_values(self, file: SourceFile) -> dict[str, str | None]:
+        folders = read_folder_values(file, self._options)
+        return {
+            source: folders.get(source) if column.origin == "folder" else show_path(file)
+            for source, column in self._of_paths.items()
+        }
 
     def for_engine(self, *, is_scanned_once: bool, decoded_bytes_max: int) -> ParquetFiles | FileChunks | None:
         """Files of this machine as the engine's threads can read them; None if they cannot, or if the files are one chunk anyway."""
@@ -95,6 +125,8 @@ class FileScan:
         """If the engine can decode them itself: no wanted column needs a conversion. Its process grows by half of the bytes it reads."""
         table = self._table
         if self._options.format != "parquet" or table.missing_words or set(self._wanted) & set(table.converted):
+            return None
+        if self._options.ignore_errors or any(column.source in self._of_paths for column in self._scan.columns):
             return None
         paths = tuple(file.path for file in files)
         if len(set(paths)) < len(paths) or len(paths) > limits.DECODED_FILES_MAX:
@@ -121,9 +153,25 @@ class FileScan:
                 if column.is_guessed:
                     keep_values(parsed, place, column, is_csv=file.format == "csv")
             read_texts(parsed, self._layout, self._options, is_csv=file.format == "csv")
-            arrays = [_array(parsed, column) for column in self._scan.columns]
-            raise_first_error(parsed, self._hint(parsed))
-            return batch_of(arrow_schema(output_columns(self._scan)), arrays, parsed.count)
+            read = self._all if self._options.ignore_errors else [column.source for column in self._scan.columns]
+            types = {column.source: column.type for column in (*self._table.columns, *self._scan.columns)}
+            arrays = {name: _array(parsed, name, types[name]) for name in read if name not in self._of_paths}
+            if not self._options.ignore_errors:
+                raise_first_error(parsed, self._hint(parsed))
+            path_values = self._path_values(file)
+            columns = [
+                _constant_array(path_values[c.source], c, parsed.count) if c.source in path_values else arrays[c.source]
+                for c in self._scan.columns
+            ]
+            if parsed.errors:
+                columns = self._skip_failed_rows(file, parsed, columns)
+            return batch_of(arrow_schema(output_columns(self._scan)), columns, parsed.count - len(parsed.errors))
+
+    def _skip_failed_rows(self, file: SourceFile, parsed: ParsedBlock, columns: list[pa.Array]) -> list[pa.Array]:
+        """Report the rows that have errors, and return the columns without them."""
+        self._report.add_skipped(len(parsed.errors), parsed.describe_errors(file.uri, parsed.errors))
+        kept = np.delete(np.arange(parsed.count), list(parsed.errors))
+        return [column.take(kept) for column in columns]
 
     def _hint(self, parsed: ParsedBlock) -> str:
         """Return the option that would read the first row that failed, as the end of a message."""
@@ -182,16 +230,22 @@ def _stored_bytes(parquet: Any, wanted: Sequence[str]) -> int:
     return sum(group.column(place).total_compressed_size for group in groups for place in places)
 
 
-def _array(parsed: ParsedBlock, column: ScanColumn) -> pa.Array:
-    if column.source not in parsed.targets:
-        return pa.nulls(parsed.count, arrow_type(column.type))
-    values: Any = parsed.columns[parsed.targets.index(column.source)]
-    if isinstance(values, list) or values.type != stored_type(column.type):
+def _array(parsed: ParsedBlock, name: str, data_type: DataType) -> pa.Array:
+    if name not in parsed.targets:
+        return pa.nulls(parsed.count, arrow_type(data_type))
+    values: Any = parsed.columns[parsed.targets.index(name)]
+    if isinstance(values, list) or values.type != stored_type(data_type):
         errors: dict[int, CrateError] = {}
-        values = column_of_raw_values(values, column.type, errors)
+        values = column_of_raw_values(values, data_type, errors)
         parsed.errors = errors | parsed.errors
-        parsed.failed_columns = dict.fromkeys(errors, column.source) | parsed.failed_columns
-    return values.cast(arrow_type(column.type))
+        parsed.failed_columns = dict.fromkeys(errors, name) | parsed.failed_columns
+    return values.cast(arrow_type(data_type))
+
+
+def _constant_array(text: str | None, column: ScanColumn, count: int) -> pa.Array:
+    """Return a value of a file's path for each of its rows. Raises ConversionError if a given type cannot hold it."""
+    value = column_of_values([convert_raw(text, column.type)], column.type)
+    return value.take(np.zeros(count, np.int32)).cast(arrow_type(column.type))
 
 
 def _find_checked_columns(table: FileTable, format: str | None) -> set[str]:

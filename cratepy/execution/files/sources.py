@@ -52,6 +52,8 @@ class SourceFile:
     size_bytes: int = 0
     #: Whether the file is the body of a request, and so in memory.
     is_upload: bool = False
+    #: How many of the folders above the file lie at or below the first wildcard of its pattern.
+    matched_folders: int = 0
     error: CrateError | None = None
 
 
@@ -65,10 +67,19 @@ def find_files(uris: Sequence[str], options: CopyOptions, outside: Outside) -> l
         except CrateError as error:
             files = [SourceFile(uri=shown, error=error)]
         files = files or [SourceFile(uri=shown, error=BadRequest(f"Cannot find any URI matching: {shown}"))]
+        if wildcard := re.search(r"[*?\[]", shown):
+            fixed = shown[: wildcard.start()]
+            files = [replace(file, matched_folders=_count_matched_folders(file, fixed)) for file in files]
         found += (_with_format(file, options, outside) for file in sorted(files, key=lambda file: file.uri))
         if len(found) > limits.COPY_FILES_MAX:
             raise BadRequest(f"{shown}: more than {limits.COPY_FILES_MAX} files")
     return found
+
+
+def _count_matched_folders(file: SourceFile, fixed: str) -> int:
+    """Return how many folders the file's address has beyond ``fixed``, the pattern up to its first wildcard."""
+    path, fixed = (re.sub(r"^\w+:(//[^/]*)?", "", uri.partition("?")[0]) for uri in (file.uri, fixed))
+    return max(0, path.count("/") - fixed.count("/"))
 
 
 def _files_of(uri: str, shown: str, options: CopyOptions, outside: Outside) -> Iterator[SourceFile]:

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
-from cratepy.model.external import FileCall, FilesWanted
+from cratepy.model.external import FileCall, FilesWanted, FileTable
 from cratepy.model.names import RelationName
-from cratepy.model.relations import ExternalScan, ScanColumn
+from cratepy.model.relations import ExternalScan, OutputColumn, ScanColumn, output_columns
 from cratepy.model.types import Field
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.settings import boolean_value, constant
@@ -39,6 +39,14 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
     given = {field.name for field in call.types}
     context.guessed_ids.update(column.id for column in columns if column.name not in given)
     return ExternalScan(table=RelationName("", node.name[-1]), columns=columns, origin=table)
+
+
+def split_hidden_columns(scan: ExternalScan) -> tuple[tuple[OutputColumn, ...], tuple[OutputColumn, ...]]:
+    """Return the columns of a file scan that ``*`` stands for, and those that have to be named."""
+    assert isinstance(scan.origin, FileTable)
+    hidden = {column.name for column in scan.origin.columns if column.is_hidden}
+    columns = output_columns(scan)
+    return tuple(c for c in columns if c.name not in hidden), tuple(c for c in columns if c.name in hidden)
 
 
 def _call(context: Context, node: tree.Function) -> FileCall:

@@ -155,6 +155,8 @@ class DerivedSource:
     schema: str | None = None
     #: A function's only column also answers to the alias.
     is_function: bool = False
+    #: Columns that can be named, but that ``*`` leaves out.
+    hidden: dict[str, Expression] = field(default_factory=dict)
 
     def names(self) -> Iterator[str]:
         return (name for name, _ in self.columns)
@@ -165,7 +167,7 @@ class DerivedSource:
     def find_system(self, name: str) -> list[Expression]:
         if self.is_function and len(self.columns) == 1 and name == self.alias:
             return [self.columns[0][1]]
-        return []
+        return [self.hidden[name]] if name in self.hidden else []
 
     def relation(self) -> Relation:
         return self.built

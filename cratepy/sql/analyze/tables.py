@@ -37,7 +37,7 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.composed import balanced
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, compare
-from cratepy.sql.analyze.files import FILE_FUNCTIONS, file_scan
+from cratepy.sql.analyze.files import FILE_FUNCTIONS, file_scan, split_hidden_columns
 from cratepy.sql.analyze.foreign import foreign_scan
 from cratepy.sql.analyze.lateral import column_names, lateral_function
 from cratepy.sql.analyze.materialization import needs_materializing, read_materialized
@@ -263,7 +263,10 @@ def _function(context: Context, table: tree.FunctionTable, scope: Scope) -> Sour
     call = table.call
     if isinstance(call, tree.Function) and call.name[-1] in FILE_FUNCTIONS and not table.with_ordinality:
         scan = file_scan(context, call)
-        return _from_columns(scan, output_columns(scan), table.alias or call.name[-1], None, table.columns)
+        shown, hidden = split_hidden_columns(scan)
+        source = _from_columns(scan, shown, table.alias or call.name[-1], None, table.columns)
+        source.hidden = {column.name: Column(column.id, column.name, column.type) for column in hidden}
+        return source
     around = Scope(parent=scope.parent, with_names=scope.with_names)
     a = ExpressionAnalyzer(context, around, place="a function in FROM")
     if not isinstance(call, tree.Function) or not registry.is_table_function(".".join(call.name)):

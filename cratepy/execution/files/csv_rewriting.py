@@ -1,0 +1,97 @@
+"""Rewrites CSV text that has comment lines or escape characters as RFC 4180, which the parsers read.
+
+Every line keeps its number: a comment becomes an empty line. An escape character protects a quote, itself, the
+delimiter or a line end. Before any other character it is ordinary text, so ``\\N`` and ``C:\\temp`` stay as they are.
+"""
+
+from __future__ import annotations
+
+import re
+
+from cratepy import limits
+from cratepy.execution.files.records import last_line_end
+
+
+class CsvRewriter:
+    """Rewrites one file piece by piece. ``comment`` is a regular expression for a comment line without its end."""
+
+    def __init__(self, delimiter: str, *, comment: str | None, escape: str | None) -> None:
+        d, e = re.escape(delimiter), re.escape(escape or "")
+        blanks = "[" + " \t".replace(delimiter, "") + "]*+"
+        escaped = rf"|{e}(?:\r\n|[\s\S])" if escape else ""
+        content = rf'(?:[^"{e}]++|""{escaped})*+'
+        cell = rf'(?:{blanks}"{content}"{blanks}|(?!{blanks}")(?:[^{d}\r\n{e}]++{escaped})*+)'
+        plain = rf'(?:"(?:[^"{e}]++|"")*+"|(?!{blanks}")[^{d}\r\n{e}]*+)'
+        comment = comment or "(?!)"
+        self._delimiter, self._escape = delimiter, escape
+        self._comment = re.compile(comment)
+        # A thousand records at a time, because other threads wait while a pattern runs.
+        self._unchanged = re.compile(rf"(?:(?!{comment}){plain}(?:{d}{plain})*+(?:\r\n|\n|\r)){{0,1000}}+")
+        self._record = re.compile(rf"{cell}(?:{d}{cell})*+(?=[\r\n])")
+        self._unfinished = re.compile(rf'(?:{cell}{d})*+(?:{blanks}"{content}|{cell})\Z')
+        self._cell = re.compile(rf"{cell}")
+        self._protected = re.compile(rf'""|{e}(["{d}\r\n{e}])' if escape else '""')
+        self._protected_outside_quotes = re.compile(rf'{e}(["{d}\r\n{e}])')
+        self._line = re.compile(r"[^\r\n]*+")
+        self._line_end = re.compile(r"\r\n|\n|\r")
+        self._held = b""
+
+    def rewrite(self, data: bytes, *, is_last: bool) -> bytes:
+        """Return the records that are complete with ``data``, and keep the remainder for the next call."""
+        data = self._held + data
+        may_wait = not is_last and len(data) <= limits.COPY_LINE_BYTES_MAX
+        # Latin-1 has one character for each byte, so the bytes of UTF-8 pass unchanged.
+        text = data[: last_line_end(data)].decode("latin-1")
+        parts: list[str] = []
+        place = 0
+        while place < len(text):
+            if (end := _match_end(self._unchanged, text, place)) > place:
+                parts.append(text[place:end])
+                place = end
+                continue
+            if self._comment.match(text, place):
+                end = _match_end(self._line, text, place)
+                # A CR before the comment and an LF after it must not become one line end.
+                parts.append("\r" if text[place - 1 : place] in ("\r", "") and text[end] == "\n" else "")
+            elif record := self._record.match(text, place):
+                end = record.end()
+                parts.append(self._rewrite_record(record.group()))
+            elif (may_wait or (place and not is_last)) and self._unfinished.match(text, place):
+                break
+            else:
+                # The quotes are wrong. The parser reports that for this line.
+                end = _match_end(self._line, text, place)
+                parts.append(text[place:end])
+            place = _match_end(self._line_end, text, end)
+            parts.append(text[end:place])
+        if not text and not may_wait:
+            self._held = b""
+            return data
+        self._held = data[place:]
+        return "".join(parts).encode("latin-1")
+
+    def _rewrite_record(self, record: str) -> str:
+        if self._escape is None or self._escape not in record:
+            return record
+        cells, place = [], 0
+        while place <= len(record):
+            end = _match_end(self._cell, record, place)
+            cells.append(self._rewrite_cell(record[place:end]))
+            place = end + 1
+        return self._delimiter.join(cells)
+
+    def _rewrite_cell(self, cell: str) -> str:
+        if self._escape is None or self._escape not in cell:
+            return cell
+        trimmed = cell.strip(" \t")
+        if trimmed.startswith('"'):
+            value = self._protected.sub(lambda found: found[1] or '"', trimmed[1:-1])
+        else:
+            value = self._protected_outside_quotes.sub(r"\1", cell)
+        return '"' + value.replace('"', '""') + '"'
+
+
+def _match_end(pattern: re.Pattern[str], text: str, place: int) -> int:
+    match = pattern.match(text, place)
+    assert match is not None, "the pattern matches wherever it is tried"
+    return match.end()
