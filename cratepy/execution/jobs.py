@@ -56,6 +56,7 @@ class Job:
         "error",
         "file_report",
         "has_read",
+        "is_bulk",
         "is_finished",
         "is_stopped",
         "materialized",
@@ -81,6 +82,8 @@ class Job:
         self.is_finished = False
         #: A query of this statement has given rows: it cannot be repeated as a whole any more.
         self.has_read = False
+        #: A bulk request goes on at the item that needs a new plan, so earlier queries do not prevent that.
+        self.is_bulk = False
         #: The rows of WITH queries that several steps of the statement read, by their numbers.
         self.materialized: dict[int, MaterializedRows] = {}
         #: What the client is told about files that the statement has read, if it has read any.

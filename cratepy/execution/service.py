@@ -329,6 +329,7 @@ class ExecutionService:
         await self._check_master(compiled.plan)
         job = self._jobs.start(context, classification=classification(compiled.plan), timeout_s=timeout_s)
 
+        job.is_bulk = True
         done: list[BulkItem] = []
 
         async def write(current: CompiledStatement) -> list[BulkItem]:
@@ -390,7 +391,7 @@ class ExecutionService:
                 job, plan, context, state_version=self._cluster.state.version, on_end=lambda error, rows: None
             )
         except StaleRouting as stale:
-            if job.has_read:
+            if job.has_read and not job.is_bulk:
                 raise unroutable_error(stale) from stale
             raise
         job.has_read = True

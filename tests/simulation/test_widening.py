@@ -209,3 +209,17 @@ def test_the_statement_that_widens_a_column_can_read_and_return_it(tmp_path: Pat
             assert await fetch(node, statement) == [expected]
 
     run_local_script(script, tmp_path)
+
+
+def test_a_bulk_request_that_widens_what_it_searches_changes_each_row_once(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        await node.sql("INSERT INTO t (id, n) VALUES (1, 1), (2, 20)")
+        await node.sql("REFRESH TABLE t")
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        update = await session.compile("UPDATE t SET n = n + 0.5 WHERE n BETWEEN $1 AND $1 + 5")
+        items = await session.execute_bulk(update, [(0,), (19,)])
+        assert [(item.rowcount, item.error) for item in items] == [(1, None), (1, None)]
+        assert await fetch(node, "SELECT n FROM t WHERE id IN (1, 2) ORDER BY id") == [(1.5,), (20.5,)]
+
+    run_local_script(script, tmp_path)
