@@ -4,6 +4,7 @@ import datetime
 import json
 import uuid
 
+import psycopg
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -42,15 +43,28 @@ def test_an_export_that_cannot_be_right_is_refused(node, tmp_path, statement, me
         node.sql(statement, [str(tmp_path)])
 
 
-@pytest.mark.parametrize("columns", ["s, n"])
-def test_rows_of_nulls_and_empty_strings_survive_csv(connect, tmp_path, columns):
+@pytest.mark.parametrize("header", ["true", "false"])
+@pytest.mark.parametrize("columns", ["s", "s, n"])
+def test_rows_of_nulls_and_empty_strings_survive_csv(connect, tmp_path, columns, header):
     session = connect()
     session.execute("CREATE TEMP TABLE t (s text, n int)")
     values = "VALUES (NULL, NULL::int), ('', NULL), (' ', NULL), (E'a,,\\n\\n', NULL), (NULL, NULL)"
-    session.execute(f"COPY (SELECT {columns} FROM ({values}) v (s, n)) TO DIRECTORY '{tmp_path}' WITH (format = 'csv')")
+    query = f"SELECT {columns} FROM ({values}) v (s, n)"
+    session.execute(f"COPY ({query}) TO DIRECTORY '{tmp_path}' WITH (format = 'csv', header = {header})")
     assert "unquoted_empty_as_null" in session.told[-1]
-    session.execute(f"COPY t FROM '{tmp_path}/*' WITH (unquoted_empty_as_null = true)")
+    session.execute(f"COPY t ({columns}) FROM '{tmp_path}/*' WITH (unquoted_empty_as_null = true, header = {header})")
     assert session.execute("SELECT s FROM t ORDER BY s").fetchall() == [("",), (" ",), ("a,,\n\n",), (None,), (None,)]
+
+
+@pytest.mark.parametrize("value", ["'x'", "true", "{b = 1}"])
+def test_a_value_that_its_struct_cannot_hold_fails_a_native_export(connect, tmp_path, value):
+    session = connect()
+    session.execute("""CREATE TEMP TABLE t (o object) WITH ("mapping.keep_conflicts" = true)""")
+    session.execute("INSERT INTO t VALUES ({a = 1})")
+    session.execute(f"INSERT INTO t VALUES ({{a = {value}}})")
+    with pytest.raises(psycopg.Error, match="Column o does not fit its Parquet type"):
+        session.execute(f"COPY t TO DIRECTORY '{tmp_path}' WITH (format = 'parquet', native_types = true)")
+    assert not list(tmp_path.iterdir())
 
 
 def test_a_null_does_not_come_back_as_the_default_of_its_column(connect, tmp_path):

@@ -163,6 +163,7 @@ def assert_copied(node, original):
         ("(SELECT * FROM trip_original)", "format = 'json_object'", ""),
         ("trip_original", "format = 'csv'", ", unquoted_empty_as_null = true"),
         ("trip_original", "format = 'parquet'", ""),
+        ("trip_original", "format = 'parquet', native_types = true", ""),
     ],
 )
 def test_every_type_survives_a_file(node, original, tmp_path, source, export_options, import_options):

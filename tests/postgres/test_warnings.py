@@ -74,3 +74,18 @@ def test_a_client_that_fetches_only_the_first_row_is_warned(cluster, query):
         return told
 
     assert count_guesses(with_asyncpg(cluster.nodes[0], fetch_first)) == 1
+
+
+def test_warnings_that_arise_with_the_rows_reach_the_client_once(cluster, connect, tmp_path):
+    (tmp_path / "bad.csv").write_text("n\n1\nx\n3\n")
+    query = f"SELECT * FROM read_csv('{tmp_path}/bad.csv', ignore_errors => true, types => {{n = 'int'}})"
+    expected = cluster.nodes[0].sql(query)["warnings"]
+    assert any("line 3" in warning for warning in expected)
+    assert cluster.nodes[0].sql(f"COPY ({query}) TO DIRECTORY '{tmp_path}/out'")["warnings"] == expected
+    session = connect()
+    session.execute(f"DECLARE c CURSOR WITH HOLD FOR {query}; FETCH ALL FROM c; FETCH ALL FROM c")
+    assert session.told == expected
+    session.told.clear()
+    with session.cursor().copy(f"COPY ({query}) TO STDOUT") as copy:
+        assert len(list(copy.rows())) == 2
+    assert session.told == expected

@@ -290,7 +290,9 @@ class _Text:
             if self.skip_lines:
                 return False
         if self.dialect is None:
-            self._pass_leading_lines()
+            # With this option an empty line is a row, if the file has a single column.
+            if self.options.has_header or not self.options.unquoted_empty_as_null:
+                self._pass_leading_lines()
             if not self._has_header():
                 return False
             self.dialect = self._detect_dialect()
@@ -302,6 +304,8 @@ class _Text:
             header, lines = read_header(
                 self.rest, self.line, self.dialect.delimiter, self.encoding, has_header=self.options.has_header
             )
+            if header is not None and self.options.has_header and self.options.unquoted_empty_as_null:
+                lines = header.line - self.line + 1 + sum(map(line_ends, header.names))
             self.header = header and replace(header, notices=self.dialect.notices + header.notices)
             if not self._pass(lines):
                 break

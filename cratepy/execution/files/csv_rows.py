@@ -65,11 +65,11 @@ def parse_csv(
     unknown: UnknownNames,
 ) -> ParsedBlock:
     """A chunk of records. ``names`` are the file's columns, ``wanted`` those to import; new columns are texts."""
-    assert chunk.header is not None
     if options.unquoted_empty_as_null:
         assert isinstance(chunk.data, bytes)
-        chunk = replace(chunk, data=mark_nulls(chunk.data, chunk.header.delimiter, is_single_column=len(names) == 1))
         assert chunk.header is not None
+        chunk = replace(chunk, data=mark_nulls(chunk.data, chunk.header.delimiter, is_single_column=len(names) == 1))
+    assert chunk.header is not None
     columns = _Columns(tuple(names), tuple(place for place, name in enumerate(names) if name in wanted))
     known = {*layout.position_by_name, *wanted}
     new = None if unknown == "ignored" else next((name for name in names if name and name not in known), None)

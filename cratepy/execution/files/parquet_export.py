@@ -119,6 +119,7 @@ def _native_value(value: Any, data_type: DataType) -> Any:
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
     converted = convert_raw(value, data_type)
     # A value that conflicts with the type of its key stays in the object as it came. JSON spells NaN as a string.
-    if converted != value and str(value) not in ("NaN", "Infinity", "-Infinity") and data_type.kind != "numeric":
+    is_same = converted == value and isinstance(converted, bool) == isinstance(value, bool)
+    if not is_same and str(value) not in ("NaN", "Infinity", "-Infinity") and data_type.kind != "numeric":
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
     return _CONVERTERS[data_type.kind](converted) if data_type.kind in _CONVERTERS else converted
