@@ -84,6 +84,13 @@ def test_each_column_has_its_own_decimal_separator_and_date_order(read):
     assert "column e has values like `01/02/2024` and is read as text; say date_order => 'dmy' or 'mdy'" in notices
 
 
+def test_a_decimal_comma_in_a_comma_separated_file_is_read_with_a_warning(read):
+    columns, notices = read('item,floors\na,"3,4"\n')
+    assert columns[1] == [3.4]
+    assert "column floors has values like `3,4`, which are read with a decimal comma" in notices
+    assert read("item;floors\na;3,4\n") == ([["a"], [3.4]], "")
+
+
 @pytest.mark.parametrize(
     ("cells", "option"),
     [
@@ -150,6 +157,8 @@ MISFITS = [
     (csv, "1.5", "1e999"),
     (csv, "true", "1"),
     (csv, "2024-01-31", "2024-02-01 17:30:00"),
+    (csv, "2024-01-31", "2024-W05"),
+    (jsonl, '"2024-01-31"', '"n/a"'),
     (csv, "31/01/2024", "17/06/09"),
     (csv, "2024-01-31 10:00:00", "2024-02-01 10:00:00+05:00"),
     (csv, "2024-01-31 10:00:00", "2024-02-01 10:00:00.123456"),

@@ -7,6 +7,7 @@ names the value and the option that would read it. What a cast takes as it is go
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
@@ -15,7 +16,7 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
 from cratepy.execution.files.blocks import ParsedBlock
-from cratepy.execution.files.days import day_hint, day_speller, is_number, may_be_days, of_january_1970
+from cratepy.execution.files.days import WEEK, day_hint, day_speller, is_number, may_be_days, of_january_1970
 from cratepy.execution.files.guessed_columns import cast_unchanged, keep_text
 from cratepy.execution.files.numbers import number_hint, number_speller
 from cratepy.execution.files.options import CopyOptions
@@ -229,8 +230,9 @@ def _speller(texts: Collection[str], column: ColumnDefinition, options: CopyOpti
         return number_speller(texts, options.separator_of(name), is_whole=data_type.is_integer)
     if data_type.kind in _TIMES:
         order = options.inferred_orders.get(name, options.date_order)
-        # Digits alone, such as 20240131, are a day only for a column that was declared as one of times.
-        return day_speller(() if column.is_guessed else texts, order, is_inferred=name in options.inferred_orders)
+        # Digits alone, such as 20240131, and weeks are days only for a column that was declared as one of times.
+        spell = day_speller(() if column.is_guessed else texts, order, is_inferred=name in options.inferred_orders)
+        return (lambda text: text if re.search(WEEK, text) else spell(text)) if column.is_guessed else spell
     if data_type.kind == "boolean" and not column.is_guessed:
         return lambda text: _BOOLEANS.get(text.strip().lower(), text.strip().lower())
     return str.strip

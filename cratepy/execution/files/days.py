@@ -23,6 +23,8 @@ _MONTH: Final = (
 )
 #: Three short numbers, of which the first or the last may be the year. Version numbers look the same.
 SHORT_YEAR: Final = r"^\D*\d{1,2}[-/.]\d{1,2}[-/.]\d{1,2}(\D|$)"
+#: A week of ISO 8601 without a day. A cast takes it for its Monday.
+WEEK: Final = r"\d-?W\d\d(\D?$|[T ])"
 _TEXT: Final = re.compile(
     r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]{0,6},? )?"
     r"(?:(?P<a>\d{1,4})(?P<sign>[-/.])(?P<b>\d{1,2})(?P=sign)(?P<c>\d{1,4})"

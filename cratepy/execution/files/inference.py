@@ -85,7 +85,9 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
         if decision.doubt and (column.type != TEXT if decision.type != TEXT else column.type == TEXT)
         if column.name not in given or decision.type != TEXT
     )
-    typed = (survey.texts[c.source] for c in columns if c.type.kind != "text" and c.source in survey.texts)
+    # JSON has a null of its own, so a guessed type takes none of its strings for one.
+    nullable = (c for c in columns if c.type.kind != "text" and (options["format"] == "csv" or not c.is_guessed))
+    typed = (survey.texts[c.source] for c in nullable if c.source in survey.texts)
     return FileTable(
         uris=call.uris,
         options=options,
@@ -184,7 +186,9 @@ class _Survey:
         if not options.ignore_errors:
             raise_first_error(parsed)
         for name, values in zip(names, parsed.columns, strict=True):
-            self.texts.setdefault(name, TextColumn(self._options)).look_at(pa.array(values[:wanted], pa.string()))
+            column = self.texts.setdefault(name, TextColumn(self._options))
+            column.is_comma_separated |= chunk.header.delimiter == ","
+            column.look_at(pa.array(values[:wanted], pa.string()))
         return parsed.count
 
     def _json(self, chunk: Chunk, wanted: int | None) -> int:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from cratepy.execution.files.cells import narrowed
-from cratepy.execution.files.days import SHORT_YEAR, day_speller
+from cratepy.execution.files.days import SHORT_YEAR, WEEK, day_speller
 from cratepy.execution.files.long_numbers import SAFE_DIGITS_MAX, Digits, count_digits, loses_digits
 from cratepy.execution.files.numbers import number_speller
 from cratepy.model import compute as pc
@@ -33,9 +33,8 @@ _PATTERNS: Final = {
     TIMESTAMP: f"{_DAY}({_TIME})?",
     TIMESTAMPTZ: rf"{_DAY}({_TIME}(Z|[+-]\d\d(:?\d\d)?)?)?",
 }
-#: The less usual forms of ISO 8601, and the week alone, which is no day.
+#: The less usual forms of ISO 8601.
 _OTHER_ISO: Final = r"^\d{4}-?(\d\d-?\d\d|W\d\d-?\d)([T ]\d\d[\d:.,]*(Z|[+-]\d\d(:?\d\d)?)?)?$"
-_WEEK: Final = r"\d-?W\d\d(\D?$|[T ])"
 _FINER_THAN_MS: Final = r":\d\d[.,]\d{3}0*[1-9]"
 #: 192.168.100.200 would pass for a number with groups of thousands.
 _ADDRESS: Final = r"^\s*\d+(\.\d+){3}\s*$"
@@ -83,6 +82,8 @@ class TextColumn:
         #: By decimal separator: the digits of the numbers, and whether double precision would change one.
         self._digits: dict[str | None, Digits] = {}
         self._too_long: set[str | None] = set()
+        #: In a file that commas separate, a cell like ``3,4`` may also be a list.
+        self.is_comma_separated = False
         self.example: str | None = None
         self.missing_words: set[str] = set()
 
@@ -131,7 +132,7 @@ class TextColumn:
             if pc.any(pc.match_substring(values, ".")).as_py() or len(unusual):
                 self._note("microseconds", values, _FINER_THAN_MS)
             self._note("short year", unusual, SHORT_YEAR)
-            self._note("week", unusual, _WEEK)
+            self._note("week", unusual, WEEK)
             self._is_iso &= pc.all(pc.match_substring_regex(unusual, _OTHER_ISO)).as_py() is not False
 
     def _note(self, sort: str, values: pa.Array, pattern: str) -> None:
@@ -166,6 +167,11 @@ class TextColumn:
         elif choice is not None and not is_stated and (len(types) > 1 or self._are_addresses):
             example = self._samples.get("comma") or self._samples.get("point", self.example)
             return Decision(doubt=_stays_text(example, f"decimal_separator => {_either(types)}"))
+        elif choice == "," and not is_stated and self.is_comma_separated and "comma" in self._samples:
+            doubt = (
+                f"has values like `{self._samples['comma']}`, which are read with a decimal comma; "
+                "say decimal_separator => ',' if that is right, or name the type text in types"
+            )
         kind = types[choice]
         if kind == DOUBLE:
             digits = self._digits[choice]
