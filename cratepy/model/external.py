@@ -41,6 +41,8 @@ class FileColumn(msgspec.Struct, frozen=True):
     is_guessed: bool = False
     #: Whether inference has seen every value fit the type, so that the values need no second check.
     is_verified: bool = False
+    #: Whether its text takes strings only. Otherwise a text takes any value, as JSON spells it.
+    takes_strings_only: bool = False
     #: These options of its own, if its values have shown them and the statement has not named them.
     decimal_separator: str | None = None
     date_order: str | None = None

@@ -215,15 +215,23 @@ def test_later_uploads_and_copies_refuse_a_value_that_would_change(node, connect
 
 def test_later_uploads_and_copies_widen_integers(node, connection, table, tmp_path):
     upload(node, table, '{"k": 1, "a": 20, "b": 20, "c": [20], "o": {"x": 20, "t": "a"}}')
-    assert upload(node, table, '{"k": 2, "a": 19.99, "c": [0.5], "o": {"x": 0.25, "t": true, "n": 1}}')["rowcount"] == 1
+    assert upload(node, table, '{"k": 2, "a": 19.99, "c": [0.5], "o": {"x": 0.25, "t": "b", "n": 1}}')["rowcount"] == 1
     (tmp_path / "third.csv").write_text("k,b\n3,19.99\n")
     connection.execute(f"COPY {table} FROM '{tmp_path}/third.csv'")
     connection.execute(f"REFRESH TABLE {table}")
     assert connection.execute(f"SELECT a, b, c, o['x'], o['t'], o['n'] FROM {table} ORDER BY k").fetchall() == [
         (20, 20, [20], 20, "a", None),
-        (19.99, None, [0.5], 0.25, "true", 1),
+        (19.99, None, [0.5], 0.25, "b", 1),
         (None, 19.99, None, None, None, None),
     ]
+
+
+def test_a_guessed_text_takes_no_column_of_numbers_from_a_later_upload(node, connection, table):
+    upload(node, table, jsonl('"word"'))
+    assert "line 1, column v" in upload(node, table, jsonl("1e-07"))["error"]["message"]
+    upload(node, table, jsonl("true", '"mixed"'))
+    upload(node, f"{table}?types.v=text", jsonl("5"))
+    assert sorted(connection.execute(f"SELECT v FROM {table}")) == [("5",), ("mixed",), ("true",), ("word",)]
 
 
 def test_an_upload_gives_a_type_to_a_key_that_was_only_null(node, connection, table):

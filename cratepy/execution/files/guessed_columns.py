@@ -119,11 +119,11 @@ def _is_checked_cast(source: DataType, target: DataType) -> bool:
     return (source.is_integer and target.is_numeric) or (source == REAL and target == DOUBLE)
 
 
-def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is_csv: bool) -> None:
+def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is_csv: bool, spells: bool) -> None:
     """Fit the raw values of a query's column to its guessed type, and fail the rows whose values it would change.
 
     Times, and the numbers and booleans of CSV, are still texts afterwards; ``cells`` reads them. A writer does this
-    step itself, because it can widen the type.
+    step itself, because it can widen the type. With ``spells`` a text takes any value, as JSON spells it.
     """
     values, data_type = parsed.columns[place], column.type
     is_time = data_type.is_timestamp or data_type.kind == "date"
@@ -142,7 +142,7 @@ def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is
         for row, value in enumerate(values):
             try:
                 if not is_time:
-                    values[row] = _keep(value, data_type, column.name, ())
+                    values[row] = _keep(value, data_type, column.name, (), spells=spells)
                 elif value is not None and type(value) is not str:
                     raise refusal(column.name, (), value, data_type, "the value is no date or time")
             except ConversionError as error:
@@ -177,18 +177,18 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
     return kinds == {str} and (data_type.is_timestamp or data_type.kind == "date")
 
 
-def _keep(value: Any, data_type: DataType, name: str, keys: Keys) -> Any:
-    """Return a raw value as the type holds it. A text column holds any value, spelled as JSON spells it."""
+def _keep(value: Any, data_type: DataType, name: str, keys: Keys, *, spells: bool) -> Any:
+    """Return a raw value as the type holds it. Raise ConversionError if the type would change it."""
     if value is None or data_type.kind == "undefined":
         return value
-    if data_type.kind == "text":
+    if data_type.kind == "text" and spells:
         is_spelled = type(value) in (bool, list, dict, Decimal)
         return _ENCODER.encode(spell_non_finite(value)).decode() if is_spelled else convert_raw(value, data_type)
     if data_type.element is not None and type(value) is list:
-        return [_keep(item, data_type.element, name, keys) for item in value]
+        return [_keep(item, data_type.element, name, keys, spells=spells) for item in value]
     if data_type.kind == "object" and type(value) is dict:
         return value | {
-            field.name: _keep(value[field.name], field.type, name, (*keys, field.name))
+            field.name: _keep(value[field.name], field.type, name, (*keys, field.name), spells=spells)
             for field in data_type.fields
             if field.name in value
         }

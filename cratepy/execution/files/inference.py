@@ -35,12 +35,14 @@ from cratepy.execution.files.sources import SourceFile
 from cratepy.execution.files.text_types import Decision, TextColumn
 from cratepy.execution.outside import Outside
 from cratepy.model.external import FileCall, FileColumn, FileTable
+from cratepy.model.guesses import types_by_keys
 from cratepy.model.schema import SYSTEM_COLUMNS, Keys, SettingValue
 from cratepy.model.types import (
     DOUBLE,
     TEXT,
     UNDEFINED,
     DataType,
+    innermost,
 )
 
 
@@ -243,6 +245,7 @@ class _Survey:
             kind,
             is_guessed=given is None,
             is_verified=not (self.is_partial or self._has_long_fractions) and kind in (decision.type, given, TEXT),
+            takes_strings_only=given is None and self._options["format"] != "csv" and _has_no_strings(kind, decision),
             decimal_separator=decision.decimal_separator,
             date_order=decision.date_order,
         )
@@ -271,6 +274,13 @@ def _path_columns(
         yield FileColumn(name, name, TEXT, origin="name", is_hidden=options.filename_column is None)
     elif options.filename_column is not None:
         raise SQLParseError(f"The files already have a column {name}; choose another, as in filename => 'source'")
+
+
+def _has_no_strings(kind: DataType, decision: Decision) -> bool:
+    """Tell whether the file has only other values than strings and times at some path at which ``kind`` is text."""
+    texts = {keys for keys, part in types_by_keys(kind) if innermost(part) == TEXT}
+    found = (innermost(part) for keys, part in types_by_keys(decision.type) if keys in texts)
+    return any(part.is_numeric or part.kind in ("boolean", "object") for part in found)
 
 
 def _sql_names(sources: list[str], *, normalizes: bool) -> list[str]:

@@ -74,6 +74,7 @@ class FileScan:
             inferred_orders={c.source: c.date_order for c in table.columns if c.date_order},
         )
         self._layout = layout_of(content, checked=_find_checked_columns(table, self._options.format))
+        self._strings = {column.source for column in table.columns if column.takes_strings_only}
         self._all = [column.source for column in content]
         self._wanted = [c.source for c in scan.columns if c.source not in self._of_paths] or self._all[:1]
         if self._options.ignore_errors:
@@ -151,7 +152,9 @@ class FileScan:
             ]
             for place, column in enumerate(map(self._layout.column, parsed.targets)):
                 if column.is_guessed:
-                    keep_values(parsed, place, column, is_csv=file.format == "csv")
+                    keep_values(
+                        parsed, place, column, is_csv=file.format == "csv", spells=column.name not in self._strings
+                    )
             read_texts(parsed, self._layout, self._options, is_csv=file.format == "csv")
             read = self._all if self._options.ignore_errors else [column.source for column in self._scan.columns]
             types = {column.source: column.type for column in (*self._table.columns, *self._scan.columns)}
@@ -181,6 +184,8 @@ class FileScan:
         column = next((c for c in self._table.columns if c.source == source and c.is_guessed), None)
         if column is None:
             return ""
+        if self._table.uris[0].startswith("upload://") and column.type == TEXT:
+            return f" (types.{column.name}=text stores the value as text)"
         if self._table.uris[0].startswith("upload://"):
             return _UPLOAD_HINT.format(name=column.name, type=column.type.name)
         return _TYPES_HINT.format(name=quoted_name(column.name))
