@@ -95,7 +95,9 @@ def _type_of_new(block: RowBlock, name: str, values: list[Any], told: DataType) 
         block.errors.update(dict.fromkeys(rows, too_many_columns(block.layout.definition)))
         return UNDEFINED
     element = innermost(told)
-    if element.kind in ("undefined", "object") or (element.kind == "numeric" and element.precision is None):
+    # A parameter whose values are of several types is planned as text.
+    is_mixed = told.kind == "text" and type(values[rows[0]]) is not str
+    if is_mixed or element.kind in ("undefined", "object") or (element.kind == "numeric" and element.precision is None):
         found = guess_type(values, name=name, errors=block.errors, block=block)
         return UNDEFINED if all(row in block.errors for row in rows) else found
     return told
