@@ -17,6 +17,7 @@ from psycopg import pq
 from cratepy.model.sql_text import quote_literal
 from demo.processes import Cluster, Node, SqlError
 from tests.processes.test_copies import wait_until_green
+from tests.processes.web import request
 
 NUMBERS: Final = (0, 7, -3, 20.0, 99.25, -0.5, 1e-7, 1e300, 2**31, 2**53, 2**53 + 1, -(2**63), 2**70)
 OTHERS: Final = (True, False, "01067", "17", "+49", "word", "1.50", "true", "2026-01-02", "2026-01-02T17:30:00+05:00")
@@ -125,12 +126,48 @@ def by_copy_from_stdin(to: Target, rows: Rows) -> None:
             raise
 
 
+def json_file(to: Target, rows: Rows) -> str:
+    return "".join(json.dumps({"id": key, to.column: value}) + "\n" for key, value in rows)
+
+
+def csv_file(to: Target, rows: Rows) -> str:
+    return f"id,{to.column}\n" + "".join(f"{key},{cell(value)}\n" for key, value in rows)
+
+
+def copy_file(to: Target, text: str, extension: str) -> None:
+    path = to.directory / f"rows.{extension}"
+    path.write_text(text)
+    to.attempt(f"COPY {to.table} FROM '{path}' WITH (shared = true)")
+
+
+def upload(to: Target, text: str, extension: str) -> None:
+    status, body = request(to.node, "POST", f"/_upload/{to.table}?format={extension}", text.encode())
+    assert status == 200 or b"Cannot cast" in body, body
+
+
+def by_json_file(to: Target, rows: Rows) -> None:
+    copy_file(to, json_file(to, rows), "json")
+
+
+def by_csv_file(to: Target, rows: Rows) -> None:
+    copy_file(to, csv_file(to, rows), "csv")
+
+
+def by_json_upload(to: Target, rows: Rows) -> None:
+    upload(to, json_file(to, rows), "json")
+
+
+def by_csv_upload(to: Target, rows: Rows) -> None:
+    upload(to, csv_file(to, rows), "csv")
+
+
 Way = Callable[[Target, Rows], None]
 WAYS: Final[tuple[Way, ...]] = (
     by_literals, by_queries, by_arguments, by_bulk, by_unnest, by_updates, by_bulk_update, by_upserts,
+    by_json_file, by_json_upload,
 )  # fmt: skip
 #: These carry no types, so they are tried on columns of scalars that exist already.
-TEXT_WAYS: Final[tuple[Way, ...]] = (by_text_parameters, by_copy_from_stdin)
+TEXT_WAYS: Final[tuple[Way, ...]] = (by_text_parameters, by_copy_from_stdin, by_csv_file, by_csv_upload)
 #: Each puts a value into a column of another shape.
 SHAPES: Final[tuple[Callable[[Any], Any], ...]] = (
     lambda value: value,
@@ -159,6 +196,15 @@ def readings_of(text: str) -> list[Any]:
         return [text]
 
 
+def parse_strings(value: Any) -> Any:
+    """Return a JSON value in which each string that spells a JSON value is that value."""
+    if isinstance(value, dict):
+        return {key: parse_strings(part) for key, part in value.items()}
+    if isinstance(value, list):
+        return [parse_strings(item) for item in value]
+    return readings_of(value)[-1] if isinstance(value, str) else value
+
+
 @pytest.fixture
 def connection(cluster: Cluster) -> Iterator[psycopg.Connection[Any]]:
     with psycopg.connect(cluster.nodes[1].dsn, autocommit=True) as opened:
@@ -181,14 +227,19 @@ def test_each_value_comes_back_equal_or_is_refused(
         for way in chance.sample(WAYS, 3) + list(TEXT_WAYS if shape is SHAPES[0] else ()):
             rows = [(next(keys), shape(chance.choice(pool))) for _ in range(chance.randint(1, 3))]
             way(to, rows)
-            sent |= {key: (way, readings_of(cell(value)) if way in TEXT_WAYS else [value]) for key, value in rows}
+            for key, value in rows:
+                # In SQL a column's value may be quoted.
+                is_text = way in TEXT_WAYS or (isinstance(value, str) and value in ("17", "true"))
+                sent[key] = way, readings_of(cell(value)) if is_text else [value]
             if chance.random() < 0.3:
                 node.sql(f"REFRESH TABLE {table}")
         node.sql(f"REFRESH TABLE {table}")
         stored = dict(node.sql(f"SELECT id, {to.column} FROM {table} WHERE {to.column} IS NOT NULL")["rows"])
         for key, value in stored.items():
             way, allowed = sent[key]
-            assert any(is_same(one, value) for one in allowed), (way.__name__, allowed, value, first)
+            # A column that is read from a file as text holds numbers and booleans in their JSON spelling.
+            forms = (value, parse_strings(value)) if way is by_json_upload else (value,)
+            assert any(is_same(one, form) for one in allowed for form in forms), (way.__name__, allowed, value, first)
             stored_by.add(way)
         if shape is SHAPES[2]:
             leaves = node.sql(f"SELECT id, {to.column}['k'] FROM {table} WHERE {to.column} IS NOT NULL")["rows"]
@@ -250,3 +301,14 @@ def test_a_prepared_statement_still_takes_binary_integers_after_its_column_was_w
     assert node.sql("SELECT n FROM guessed_prepared ORDER BY id")["rows"] == [[1], [0.5], [5]]
     assert raw.exec_prepared(b"find", five, [1]).get_value(0, 0) == b"3"
     node.sql("DROP TABLE guessed_prepared")
+
+
+def test_the_first_value_of_a_mixed_bulk_request_gives_a_new_column_its_type(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    node.sql("CREATE TABLE guessed_mixed (id INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+    rows = [[1, 1], [2, "01067"], [3, 2.5], [4, "21"]]
+    results = node.sql("INSERT INTO guessed_mixed (id, n) VALUES (?, ?)", bulk_args=rows)["results"]
+    assert ["error" in result for result in results] == [False, True, False, False]
+    node.sql("REFRESH TABLE guessed_mixed")
+    assert node.sql("SELECT n FROM guessed_mixed ORDER BY id")["rows"] == [[1], [2.5], [21]]
+    node.sql("DROP TABLE guessed_mixed")

@@ -9,8 +9,9 @@ from unittest import mock
 import msgspec
 import pytest
 
-from cratepy.errors import ConversionError
+from cratepy.errors import ConversionError, StaleRouting
 from cratepy.execution.chains import all_rows
+from cratepy.execution.mirroring.shard_mirror import ShardMirror
 from cratepy.model.commands import ChangeTable
 from cratepy.model.schema import ColumnDefinition
 from cratepy.server.session import Session
@@ -221,5 +222,30 @@ def test_a_bulk_request_that_widens_what_it_searches_changes_each_row_once(tmp_p
         items = await session.execute_bulk(update, [(0,), (19,)])
         assert [(item.rowcount, item.error) for item in items] == [(1, None), (1, None)]
         assert await fetch(node, "SELECT n FROM t WHERE id IN (1, 2) ORDER BY id") == [(1.5,), (20.5,)]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_mirror_takes_no_rows_of_a_widened_key_while_it_has_the_key_as_an_integer(tmp_path: Path) -> None:
+    """Its segments would get a sub-column without the fractions."""
+
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        await node.sql("INSERT INTO t (id, o) VALUES (1, {k = 1})")
+        (shard,) = node.statements.store.shards()
+        before = shard.definition
+        await node.sql("INSERT INTO t (id, o) VALUES (2, {k = 0.5})")
+        read, pages = ShardMirror._rows, []
+
+        def record(mirror: ShardMirror, page: bytes) -> Any:
+            pages.append(page)
+            return read(mirror, page)
+
+        with mock.patch.object(ShardMirror, "_rows", record):
+            await node.sql("ALTER TABLE t SET (number_of_shards = 2)")
+        with pytest.raises(StaleRouting):
+            read(mock.Mock(copy=mock.Mock(definition=before)), pages[0])
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT o['k'] FROM t ORDER BY id") == [(1,), (0.5,)]
 
     run_local_script(script, tmp_path)
