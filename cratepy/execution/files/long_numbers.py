@@ -100,7 +100,7 @@ def has_long_fractions(json: bytes) -> bool:
     if not begins_run.any():
         return False
     # Each run of at least 17 such bytes, which are 16 digits and a point, has a start and an end.
-    edges = np.flatnonzero(np.diff(begins_run, prepend=False, append=False)).astype(np.int64)
+    edges: np.ndarray = np.flatnonzero(np.diff(begins_run, prepend=False, append=False)).astype(np.int64)
     ends = edges[1::2]
     ends += SAFE_DIGITS_MAX + 1
     in_exponent = data.take(ends, mode="clip") | 0x20 == ord("e")
