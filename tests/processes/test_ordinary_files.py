@@ -53,6 +53,8 @@ def stored(node, table, columns="*"):
         ("id,n\n,kg\n1,2\n3,4\n", ["id", "n"], [[None, "kg"], [1, "2"], [3, "4"]], "row of units"),
         ("id,n\n1,2\nTotal,2\n", ["id", "n"], [["1", 2], ["Total", 2]], "line 3 looks like a row of totals"),
         ("id, n\n1, a\n", ["id", "n"], [[1, " a"]], "a space follows"),
+        ("#Made today, by x\nid,n\n1,a\n# a, b\n", ["id", "n"], [[1, "a"]], "comments"),
+        ('#," open\nid,n\n1,a\n', ["id", "n"], [[1, "a"]], "comments"),
         ("#,n\n1,a\n", ["#", "n"], [[1, "a"]], None),
         ("colour,n\n#fff,1\n#000,2\n", ["colour", "n"], [["#fff", 1], ["#000", 2]], None),
         ('id,n\n1,"a\n# b"\n', ["id", "n"], [[1, "a\n# b"]], None),
@@ -66,6 +68,21 @@ def test_the_structure_of_a_csv_file_is_found_and_each_guess_is_told(node, tmp_p
     found = node.sql(sql)
     assert (found["cols"], found["rows"]) == (names, rows)
     assert [notice in one for one in run(node, sql)[1]] == [True] * (notice is not None)
+
+
+def test_options_override_the_guesses(node, tmp_path):
+    write(tmp_path, {"a.csv": "id,n\n#1\n2,a\\\\b\n"})
+    source = f"SELECT * FROM read_csv('{tmp_path}/a.csv'"
+    assert node.sql(f"{source}, comment => '')")["rows"] == [["#1", None], ["2", "a\\\\b"]]
+    assert node.sql(f"{source}, comment => '#', escape => '\\')")["rows"] == [[2, "a\\b"]]
+
+
+def test_geojson_keeps_the_coordinates_of_different_geometries(node, tmp_path):
+    shapes = [{"type": "Point", "coordinates": [1, 2.5]}, {"type": "LineString", "coordinates": [[1, 2], [3, 4.5]]}]
+    features = [{"type": "Feature", "geometry": shape} for shape in shapes]
+    write(tmp_path, {"a.geojson": json.dumps({"type": "FeatureCollection", "features": features}, indent=2)})
+    node.sql(f"CREATE TABLE places AS SELECT * FROM read_file('{tmp_path}/a.geojson')")
+    assert stored(node, "places") == [["FeatureCollection", features]]
 
 
 def test_each_file_of_a_wildcard_has_its_own_titles_and_delimiter(node, tmp_path):

@@ -22,6 +22,7 @@ _DELIMITERS: Final = ",;\t|"
 #: Excel names the delimiter in a line above the header.
 _DELIMITER_LINE: Final = re.compile('"?sep=([ !#-~\t])"?[,;\t]*(?=[\r\n]|\\Z)')
 _HASH_LINE: Final = re.compile(r"(?<![^\r\n])#[^\r\n]*")
+_SPACED_COMMENT: Final = r"# [^\r\n]*+"
 _NUMBER: Final = re.compile(r"[\d.,:/ -]*\d")
 _FENCE: Final = r"```[a-z]*(?=[\r\n])"
 _TOTAL: Final = re.compile(r'(?i)\n"?(?:grand )?(?:totals?|sum|summe|gesamt):?"?[,;\t|][^\n]*+\s*+\Z')
@@ -137,7 +138,8 @@ def _regularity(rows: Sequence[Record]) -> tuple[int, int]:
 def _guess_comments(text: str, without_hashes: str, delimiter: str, options: CopyOptions) -> tuple[str | None, int]:
     """Return the pattern of the comments among the rows, and the number of lines that comments take above the header.
 
-    A value may begin with # too, such as a colour. So a line with as many cells as the other rows is never a comment.
+    A value may begin with # too, such as a colour. So a line with as many cells as the other rows is a comment only if
+    a space follows the #, and comments stand above the header.
     """
     rows = _first_rows(without_hashes, delimiter)
     if not rows:
@@ -148,13 +150,16 @@ def _guess_comments(text: str, without_hashes: str, delimiter: str, options: Cop
     if options.has_header:
         above = above[:header_place]
     comment_lines = len(above) if options.has_header and any(line.startswith("#") for line in above) else 0
+    has_hash_comments = comment_lines > 0 and header_place is None
     if width == 1 or not (comment_lines or options.auto_detect):
-        return None, comment_lines
+        return (_SPACED_COMMENT if has_hash_comments else None), comment_lines
     d = re.escape(delimiter)
     cell = rf"[^{d}\r\n]*+"
     pattern = rf'#(?:{cell}|[ #](?!(?:{cell}{d}){{{width - 1}}}{cell}[\r\n])[^"\r\n]*+)(?=[\r\n])'
-    has_comments = comment_lines or _rewrite(text, CsvRewriter(delimiter, comment=pattern, escape=None)) != text
-    return (pattern if has_comments else None), comment_lines
+    if comment_lines:
+        return (f"(?:{_SPACED_COMMENT}|{pattern})" if has_hash_comments else pattern), comment_lines
+    has_comments = _rewrite(text, CsvRewriter(delimiter, comment=pattern, escape=None)) != text
+    return (pattern if has_comments else None), 0
 
 
 def _find_hash_header(lines: Sequence[str], rows: Sequence[Record], delimiter: str, width: int) -> int | None:
@@ -166,13 +171,14 @@ def _find_hash_header(lines: Sequence[str], rows: Sequence[Record], delimiter: s
         line = lines[place]
         if not line.startswith("#"):
             continue
-        cells = _first_rows(line, delimiter)[0].cells
+        cells = _first_rows(line, delimiter)[0].cells or [line]
         has_names = sum(bool(cell.strip()) for cell in cells) >= min(2, width)
         if re.match("#[ #]", line):
             is_sentence = f"{delimiter} " in line or has_later_numbers or width == 1
             fits = found is None and len(cells) == width and (is_first_row_data or not is_sentence)
         else:
-            fits = len(cells) == width or is_first_row_data or cells[0] == "#"
+            is_sentence = f"{delimiter} " in line and not any(cell.startswith(" ") for cell in rows[0].cells)
+            fits = (len(cells) == width and not is_sentence) or is_first_row_data or cells[0] == "#"
         if not (has_names and fits):
             if found is not None or not is_first_row_data:
                 break

@@ -95,9 +95,10 @@ def parse_json(
         return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     if memory.keeps_digits and has_long_fractions(data):
         return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
-    lines = line_ends(data) + (not data.endswith(b"\n"))
+    lines = line_ends(data)
     # Each line has to begin an object: Arrow takes a null for a row, and ends the process if it is the first one.
-    begin_objects = data.startswith(b"{") and count_pairs(data, b"\n{") == lines - 1
+    # A chunk that needed no splitting has been checked for that.
+    begin_objects = chunk.row_lines is None or (data.startswith(b"{") and count_pairs(data, b"\n{") == lines - 1)
     for schema in memory.schemas if begin_objects else ():
         table = _arrow_json(data, schema)
         if table is not None and table.num_rows == lines and not _may_have_rounded(table, layout):
@@ -229,20 +230,26 @@ def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[t
             yield line, no_text
         else:
             for record in found:
-                is_object = isinstance(record, dict)
+                is_object = isinstance(record, dict | CrateError)
                 yield line, record if is_object else BadCopyFileFormat("JSON parser error: the line is not an object")
         start = next_start
 
 
 def _objects_of(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
-    """Return the values of a line. It has several if objects follow each other in what looked like JSON Lines."""
+    """Return the value of a line, or the values and errors of several objects that follow each other on it."""
     try:
         return [_decode(line, decoder)]
     except msgspec.DecodeError:
         rows = JsonSplitter().split(line + b"\n", 1, is_last=True) if line.startswith(b"{") else JsonRows()
         if len(rows.texts) < 2:
             raise
-    return [_decode(text.encode("latin-1"), decoder) for text in rows.texts]
+    values = []
+    for text in rows.texts:
+        try:
+            values.append(_decode(text.encode("latin-1"), decoder))
+        except msgspec.DecodeError as error:
+            values.append(BadCopyFileFormat(f"JSON parser error: {error}"))
+    return values
 
 
 def _decode(text: bytes, decoder: msgspec.json.Decoder[Any]) -> Any:

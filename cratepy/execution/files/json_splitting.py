@@ -34,6 +34,7 @@ _RESUMPTION: Final = re.compile(r"([^\r\n \t])[ \t]*+[\r\n](?:[ \t]*+[\r\n])*+([
 _NOT_JSON: Final = "JSON parser error: JSON has no comments or Markdown backticks; ignore_errors skips such lines"
 #: Only the end of a value is wanted, so numbers are not converted.
 _DECODER: Final = json.JSONDecoder(parse_float=len, parse_int=len)
+_RAW_DECODER: Final = msgspec.json.Decoder(msgspec.Raw)
 _WINDOW_CHARACTERS_MIN: Final = 1024
 #: The decoder reports a cut literal or escape sequence at its start, at most so far before the end.
 _CUT_TOKEN_CHARACTERS: Final = 16
@@ -108,13 +109,20 @@ class JsonSplitter:
         """Return the rows that are complete in ``data``. The last text of a file has to end with a line end."""
         # Latin-1 has one character for each byte, so the bytes of UTF-8 pass unchanged.
         text, rows, line = data.decode("latin-1"), JsonRows(), first_line
+        may_be_listed = True
         try:
             while (place := self._skip_space(text, rows.end)) < len(text):
                 line += line_ends(text[rows.end : place])
                 rows.end, self._begins_line = place, False
                 if self._take_punctuation(text, place, is_last=is_last):
                     rows.end += 1
+                elif may_be_listed and self._open_arrays and (listed := _find_listed_lines(text, place)):
+                    rows.end, texts = listed
+                    rows.texts += texts
+                    rows.lines += range(line, line + len(texts))
+                    line += len(texts) - 1
                 else:
+                    may_be_listed = False
                     rows.end = self._take_row(text, place, line, rows, is_last=is_last)
                     line += line_ends(text[place : rows.end])
             if line_start := last_line_end(data[rows.end :]):
@@ -251,9 +259,30 @@ class JsonSplitter:
         return text.startswith((",", "]", "}"), match.end())
 
 
+def _find_listed_lines(text: str, place: int) -> tuple[int, list[str]] | None:
+    """Return the end and the texts of array elements that each take one line, if all up to the last such line do.
+
+    Many programs write arrays this way, and checking them in one call is much faster than one by one.
+    """
+    end = max(text.rfind("},\n", place), text.rfind("},\r\n", place)) + 1
+    if end <= place:
+        return None
+    block = text[place:end].replace("\r\n", "\n")
+    count = block.count("\n") + 1
+    if block.count("},\n") != count - 1 or "\r" in block:
+        return None
+    # A value that spans two lines is malformed without the comma between them.
+    block = block.replace("},\n", "}\n")
+    try:
+        found = _RAW_DECODER.decode_lines(block.encode("latin-1"))
+    except (msgspec.DecodeError, RecursionError):
+        return None
+    return (end, [line.lstrip(" \t") for line in block.split("\n")]) if len(found) == count else None
+
+
 def _is_json(line: bytes) -> bool:
     try:
-        msgspec.json.decode(line, type=msgspec.Raw)
+        _RAW_DECODER.decode(line)
     except (msgspec.DecodeError, RecursionError):
         return False
     return True

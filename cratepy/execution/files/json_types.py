@@ -128,6 +128,10 @@ def close_type(kind: DataType, path: Keys, digits: dict[Keys, Digits]) -> DataTy
     """Return the type that a column gets once all values have been seen. What only ever was NULL is text."""
     if kind.element is not None:
         return array_of(close_type(kind.element, path, digits))
+    coordinates = kind.field("coordinates") if kind.field("type") == TEXT else None
+    if coordinates is not None and coordinates.element is not None and innermost(coordinates) == TEXT:
+        # The geometries of GeoJSON nest their numbers to different depths. Only an untyped object keeps them numbers.
+        return _ANY_OBJECT
     if kind.fields:
         return object_of(tuple(Field(f.name, close_type(f.type, (*path, f.name), digits)) for f in kind.fields))
     if kind == NUMERIC:

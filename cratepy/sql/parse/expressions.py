@@ -290,6 +290,10 @@ def _primary(cursor: Cursor) -> Node:
     if key == "*":
         cursor.advance()
         return tree.Star()
+    if key == "escape" and cursor.peek() in ("=>", "="):
+        # The word is reserved, but it is also the name of an option of read_csv.
+        cursor.advance()
+        return tree.Name((key,))
     return _worded_primary(cursor)
 
 
