@@ -157,7 +157,7 @@ class FileScan:
                     )
             read_texts(parsed, self._layout, self._options, is_csv=file.format == "csv")
             read = self._all if self._options.ignore_errors else [column.source for column in self._scan.columns]
-            types = {column.source: column.type for column in (*self._table.columns, *self._scan.columns)}
+            types = {c.source: c.type for c in self._table.columns} | {c.source: c.type for c in self._scan.columns}
             arrays = {name: _array(parsed, name, types[name]) for name in read if name not in self._of_paths}
             if not self._options.ignore_errors:
                 raise_first_error(parsed, self._hint(parsed))
@@ -173,7 +173,7 @@ class FileScan:
     def _skip_failed_rows(self, file: SourceFile, parsed: ParsedBlock, columns: list[pa.Array]) -> list[pa.Array]:
         """Report the rows that have errors, and return the columns without them."""
         self._report.add_skipped(len(parsed.errors), parsed.describe_errors(file.uri, parsed.errors))
-        kept = np.delete(np.arange(parsed.count), list(parsed.errors))
+        kept = pa.array(np.delete(np.arange(parsed.count), list(parsed.errors)))
         return [column.take(kept) for column in columns]
 
     def _hint(self, parsed: ParsedBlock) -> str:
