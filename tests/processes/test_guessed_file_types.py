@@ -122,6 +122,8 @@ def test_cells_that_a_type_could_change_stay_texts(read, cells, option):
         (csv("12.000", "1.500.000"), "", [12_000, 1_500_000]),
         (jsonl("[-122.419415999999998]"), "", [[-122.419416]]),
         (jsonl('"a"', f"[{LONG}]"), "", ["a", f"[{LONG}]"]),
+        (jsonl('"a"', f'{{"b": {LONG}}}'), "", ["a", f'{{"b":{LONG}}}']),
+        (jsonl(f'{{"a[0]": {LONG}}}'), "", [{"a[0]": LONG}]),
         (csv("1.5", LONG), "", [Decimal("1.5"), Decimal(LONG)]),
         (csv("0.5", 2**53 + 1), "", [Decimal("0.5"), 2**53 + 1]),
         (csv("99999999999999,99", "1,5"), "", [Decimal("99999999999999.99"), Decimal("1.5")]),

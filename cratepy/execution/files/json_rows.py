@@ -193,9 +193,11 @@ def _parse_any_json(
 def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | None, keys: Keys) -> Any:
     """Replace the Decimals in a value by what the casts of declared types take. Guessed and new keys keep theirs."""
     if type(value) is Decimal:
-        if data_type is not None and (is_guessed_at(column, keys) or data_type.kind == "undefined"):
+        if data_type is None:
+            return value if column.is_guessed else float(value)
+        if is_guessed_at(column, keys) or data_type.kind == "undefined":
             return value
-        return str(value) if data_type is not None and data_type.kind in ("numeric", "text") else float(value)
+        return str(value) if data_type.kind in ("numeric", "text") else float(value)
     if type(value) is list:
         return [_cast_decimals(item, column, data_type and innermost(data_type), keys) for item in value]
     if type(value) is not dict:
