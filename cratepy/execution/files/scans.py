@@ -198,7 +198,7 @@ class FileScan:
             return parsed
         if chunk.header is None:
             memory = json_memory(self._all, layout, needs_absent=False)
-            memory.keeps_digits = not all(column.is_verified for column in self._table.columns)
+            memory.keeps_digits = not all(c.is_verified for c in self._table.columns if c.origin == "content")
             return parse_json(chunk, self._all, layout, memory, unknown="refused")
         # A cell without a name that the sample had no value for may have none later.
         names = [name if layout.find(name) or name in chunk.header.names else "" for name in csv_names(chunk)]
