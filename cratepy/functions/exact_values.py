@@ -1,7 +1,7 @@
 """Enforces the rule that a type which cratepy guessed never changes a value.
 
 Every way in asks :func:`keep_value` before it stores a value under a guessed type. Types that a user declared use the
-casts of :mod:`cratepy.functions.casts` instead. Decision 0039.
+casts of :mod:`cratepy.functions.casts` instead. Decision 0037.
 
 A *raw value* is what JSON has (None, bool, int, float, str, list, dict) or a ``Decimal``. Its Python type says what it
 is: ``"5"`` is a string and no number. Formats in which everything is text go through :func:`read_text` first.

@@ -1,7 +1,7 @@
 """Tells which types of a table were guessed from values, and which of them may still be widened.
 
 A column, or a key of an object at any depth, is named by the column's definition and its ``Keys``. Arrays do not
-count in a path: the keys of an array of objects are those of its elements. Decision 0039.
+count in a path: the keys of an array of objects are those of its elements. Decision 0037.
 """
 
 from __future__ import annotations

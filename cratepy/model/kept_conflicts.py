@@ -1,4 +1,4 @@
-"""Tells whether a table keeps the values that do not fit the types of its objects' keys. Decision 0040."""
+"""Tells whether a table keeps the values that do not fit the types of its objects' keys. Decision 0038."""
 
 from __future__ import annotations
 
