@@ -3,16 +3,17 @@
 As in PostgreSQL, -0.0 equals 0.0, and every NaN equals every other NaN and is greater than all numbers. The engine
 sorts and hashes floats by their bits, so a NaN with the sign bit (which ``inf - inf`` and ``-x`` produce) would be the
 least value, and -0.0 would come before 0.0. The engine therefore compares, sorts, groups and joins keys instead of
-values. A key has the type of its value, with 0.0 in place of -0.0 and one positive NaN in place of all others.
+values. A key has the type of its value, with 0.0 in place of -0.0 and one positive NaN in place of all others. The
+key of an object also has its keys in sorted order, which makes no difference to equality.
 """
 
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
@@ -26,8 +27,9 @@ from cratepy.model.types import DataType
 
 FLOAT_KINDS: Final = frozenset({"real", "double precision"})
 _KINDS_WITH_FLOATS: Final = FLOAT_KINDS | {"geo_point", "float_vector", "geo_shape", "object", "record"}
-#: Matches a negative zero in JSON text, or else a whole string, so that the contents of strings are skipped.
-_JSON_NEGATIVE_ZERO: Final = re.compile(r'("(?:[^"\\]++|\\.)*+")|-(0\.0)(?![0-9eE])')
+#: Matches text that may differ from its key: it has a number that ends in ".0", or an object with several keys.
+_MAY_DIFFER_FROM_KEY: Final = r'\.0(\D|$)|,\s*"'
+_JSON_DECODER: Final = msgspec.json.Decoder(float_hook=lambda text: msgspec.Raw(_key_of_json_number(text)))
 
 
 def may_hold_floats(data_type: DataType) -> bool:
@@ -67,7 +69,7 @@ def _key_of_value(value: Any, data_type: DataType) -> Any:
     if isinstance(value, list):
         return [_key_of_value(item, data_type.element or data_type) for item in value]
     if isinstance(value, dict):
-        return {name: _key_of_value(item, data_type) for name, item in value.items()}
+        return {name: _key_of_value(item, data_type) for name, item in sorted(value.items())}
     if value is not None and data_type.kind == "composite":
         parts = zip(composite_parts(value, data_type), data_type.attributes, strict=True)
         return composite_text([_key_of_value(part, field.type) for part, field in parts], data_type)
@@ -84,14 +86,25 @@ def comparison_keys_of_array(array: pa.Array, data_type: DataType) -> pa.Array:
         return pa.ListArray.from_arrays(offsets, elements, type=array.type, mask=array.is_null())
     # Objects and composite values are strings, in which NaN has only one spelling.
     strings = plain_texts(array)
-    is_suspect = pc.match_substring_regex(strings, r"-0\.0(\D|$)")
+    is_suspect = pc.match_substring_regex(strings, _MAY_DIFFER_FROM_KEY)
     if not flags(is_suspect).any():
         return array
+    suspects = pc.dictionary_encode(strings.filter(is_suspect))
     keys = [
-        _key_of_value(string, data_type) if data_type.kind == "composite" else _JSON_NEGATIVE_ZERO.sub(r"\1\2", string)
-        for string in strings.filter(is_suspect).to_pylist()
+        _key_of_value(string, data_type) if data_type.kind == "composite" else _key_of_json(string)
+        for string in suspects.dictionary.to_pylist()
     ]
-    return pc.replace_with_mask(strings, is_suspect, pa.array(keys, strings.type)).cast(array.type)
+    replacements = pa.array(keys, strings.type).take(suspects.indices)
+    return pc.replace_with_mask(strings, is_suspect, replacements).cast(array.type)
+
+
+def _key_of_json(text: str) -> str:
+    return msgspec.json.encode(_JSON_DECODER.decode(text), order="sorted").decode()
+
+
+def _key_of_json_number(text: str) -> str:
+    """Spell a whole number as an integer: a key that was widened holds 1 in its older rows and 1.0 in its newer ones."""
+    return "0" if text == "-0.0" else text.removesuffix(".0")
 
 
 def _key_kernel(_arguments: tuple[DataType, ...], result: DataType) -> Callable[[pa.Array], pa.Array]:
