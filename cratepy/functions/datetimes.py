@@ -8,7 +8,9 @@ scalar.DateTruncFunction; the week starts on Monday (day of week 1 to 7, ISO wee
 from __future__ import annotations
 
 import datetime
+import decimal
 import functools
+import math
 import re
 import zoneinfo
 from collections.abc import Callable
@@ -25,6 +27,8 @@ from cratepy.functions.time_kernels import by_day, interval_seconds, shifted, ti
 from cratepy.functions.values import checked_integer
 from cratepy.model.types import DataType
 
+#: The start of the year 10000. A float of this size or more that is compared with a time counts milliseconds.
+FLOAT_SECONDS_MAX: Final = 253_402_300_800
 _EPOCH_WEEKDAY: Final = 3  # 1970-01-01 was a Thursday; Monday is 0.
 _YEAR_S: Final = 31_557_600  # PostgreSQL's 365.25 days.
 _MONTH_S: Final = 2_592_000
@@ -273,6 +277,16 @@ def offset_change_ms(name: str, timestamp: int) -> int:
     return max(offsets) - min(offsets)
 
 
+def _time_of_float(number: Any) -> Any:
+    """Return the time that a float, or each float of an array, means when it is compared with a time."""
+    if isinstance(number, list):
+        return [None if item is None else _time_of_float(item) for item in number]
+    if abs(number) < FLOAT_SECONDS_MAX:
+        return math.floor(decimal.Decimal(repr(number)) * 1_000)
+    # NaN is greater than every number.
+    return math.floor(max(-(2**63), number)) if number < 2**63 else 2**63 - 1
+
+
 def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str, int], int]:
     message = 'time zone "{}" not recognized'
     if arguments[1].kind == "timestamp with time zone":
@@ -340,6 +354,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_epoch_row,
         arrow=_epoch_arrow,
         doc="seconds since 1970, or the length in seconds",
+    ),
+    Declaration(
+        name="_time_of_float",
+        signatures=signatures("double -> timestamptz", "double[] -> timestamptz[]"),
+        row=_time_of_float,
     ),
     Declaration(
         name="date_trunc",

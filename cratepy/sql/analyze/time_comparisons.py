@@ -3,7 +3,8 @@
 An integer counts milliseconds since 1970, and a floating point number counts seconds. The number is cast, never the
 time, so that partitions, blocks and primary keys can be chosen by the comparison.
 
-The exception is a number that the statement computes from a time, such as ``avg(ts)``: it counts milliseconds.
+Two kinds of floats count milliseconds instead: those that the statement computes from a time, such as ``avg(ts)``, and
+those that as seconds would lie beyond the year 9999, such as ``extract(epoch FROM now()) * 1000``.
 """
 
 from __future__ import annotations
@@ -11,10 +12,11 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import ConversionError
+from cratepy.functions.datetimes import FLOAT_SECONDS_MAX
 from cratepy.functions.evaluate import has_columns, subexpressions
 from cratepy.functions.values import DAY_MS
-from cratepy.model.expressions import Aggregate, Cast, Column, Expression, Literal, Window
-from cratepy.model.types import TIMESTAMPTZ, DataType, array_of, innermost
+from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, Literal, Window
+from cratepy.model.types import DOUBLE, TIMESTAMPTZ, DataType, array_of, innermost
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.typing import cast_to
 
@@ -44,6 +46,11 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
             return number  # The comparison has the same result either way, and the column stays bare.
     elif element.kind not in _FLOATS or _is_computed_from_time(context, number):
         return number
+    elif not _is_constant_seconds(number):
+        if isinstance(number, Literal) and number.type.element is None:
+            return number
+        floats = cast_to(context, number, _with_element(number.type, DOUBLE))
+        number = Call("_time_of_float", (floats,), _with_element(number.type, TIMESTAMPTZ))
     try:
         # A date is compared with the instant, which a cast to date would move to midnight.
         cast = cast_to(context, number, _with_element(number.type, other if other.is_timestamp else TIMESTAMPTZ))
@@ -58,6 +65,10 @@ def note_milliseconds(context: Context, column_id: int, expression: Expression) 
     """Remember a computed column if it is a floating point number that was computed from a time."""
     if expression.type.kind in _FLOATS and _is_computed_from_time(context, expression):
         context.millisecond_ids.add(column_id)
+
+
+def _is_constant_seconds(number: Expression) -> bool:
+    return isinstance(number, Literal) and isinstance(number.value, float) and abs(number.value) < FLOAT_SECONDS_MAX
 
 
 def _is_time(data_type: DataType) -> bool:
