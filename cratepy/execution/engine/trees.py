@@ -170,6 +170,9 @@ def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowC
         arguments = window.arguments
         if window_of(window.function) is None and not any(map(has_columns, arguments)):
             arguments = tuple(map(beneath, arguments))
+        elif window.filter is None and arguments and isinstance(arguments[0], Call) and has_columns(arguments[0]):
+            # The engine takes ``x + 1`` and ``1 + x`` for one expression, and then fails on two equal windows.
+            arguments = (beneath(arguments[0]), *arguments[1:])
         parts = tuple(beneath(part) for part in window.partition_by if not _is_constant(part))
         # Offsets of a frame are counted from a key, even if all rows have the same.
         needs_keys = window.frame is not None and window.frame.unit != "rows"
