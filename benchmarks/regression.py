@@ -1,4 +1,4 @@
-"""Compares TPC-H and the click queries with an earlier commit. The two versions take turns at every query.
+"""Compares TPC-H, the click queries and the loading of files with an earlier commit. The two versions take turns.
 
 ``BENCH_COMMIT`` names the earlier commit; the default is the latest release. It needs the git history.
 """
@@ -9,39 +9,100 @@ import os
 import statistics
 import subprocess
 import tempfile
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
-from benchmarks import clicks, engines, tpch
+import duckdb
+
+from benchmarks import clicks, copy_csv, engines, tpch
 from benchmarks.common import Claim
 from demo.processes import Cluster, Node, checked_out
 
 LATEST_RELEASE = "d204bc2"
+COMMIT = os.environ.get("BENCH_COMMIT", LATEST_RELEASE)
 ROUNDS = 7
+LOADED_ROWS = 300_000
 SLOWDOWN_MAX = 1.05
 
 
 def run() -> list[Claim]:
-    commit = os.environ.get("BENCH_COMMIT", LATEST_RELEASE)
     return [
-        *_compare("TPC-H", commit, tpch.load, tpch.queries()),
-        *_compare("clicks", commit, lambda node: clicks.load(node, clicks.ROWS), clicks.QUERIES),
+        *_compare("TPC-H", tpch.load, tpch.queries()),
+        *_compare("clicks", lambda node: clicks.load(node, clicks.ROWS), clicks.QUERIES),
+        *run_loading(),
     ]
 
 
-def _compare(name: str, commit: str, load: Callable[[Node], None], queries: Mapping[str, str]) -> list[Claim]:
+def run_loading() -> list[Claim]:
+    """Load clean CSV, JSON and Parquet files with COPY FROM and with CREATE TABLE AS."""
     with tempfile.TemporaryDirectory(prefix="bench-") as temporary:
         directory = Path(temporary)
-        earlier, current = Cluster(directory / "earlier", size=1), Cluster(directory / "current", size=1)
-        earlier.nodes[0].prefix = checked_out(commit, directory / "source")
+        earlier, current = _clusters(directory)
+        files = _write_files(directory)
+        ours, theirs = [], []
+        with earlier, current:
+            for statements in _loads(files):
+                pairs = [[_load(one.nodes[0], statements) for one in (current, earlier)] for _ in range(ROUNDS)]
+                ours.append(statistics.median(pair[0] for pair in pairs))
+                theirs.append(statistics.median(pair[1] for pair in pairs))
+                _print_times(statements[-1].replace(f"{directory}/", ""), ours[-1], theirs[-1])
+    return _claims("loading", ours, theirs)
+
+
+def _write_files(directory: Path) -> list[Path]:
+    rows = f"""SELECT i AS id, 'host-' || i % 100 AS a, 'message ' || i AS b, i / 2 AS c, round(i / 3, 2) AS d,
+        i % 1000 AS e, i % 2 = 1 AS f, strftime(make_timestamp(1767225600000000 + i * 1000000), '%Y-%m-%dT%H:%M:%SZ') AS g
+        FROM range({LOADED_ROWS}) AS t(i)"""
+    files = [directory / f"rows.{ending}" for ending in ("csv", "json", "parquet")]
+    for file in files:
+        duckdb.sql(f"COPY ({rows}) TO '{file}'")
+    return files
+
+
+def _loads(files: list[Path]) -> Iterator[list[str]]:
+    for file in files:
+        yield [f"CREATE TABLE loaded {copy_csv.COLUMNS}", f"COPY loaded FROM '{file}'"]
+        yield [f"CREATE TABLE loaded AS SELECT * FROM read_file('{file}')"]
+
+
+def _load(node: Node, statements: list[str]) -> float:
+    """Return the milliseconds of the statements, the last of which loads the table."""
+    started = time.perf_counter()
+    replies = [node.sql(statement, timeout_s=600) for statement in statements]
+    elapsed_ms = (time.perf_counter() - started) * 1000
+    assert replies[-1]["rowcount"] == LOADED_ROWS, replies[-1]
+    node.sql("DROP TABLE loaded")
+    return elapsed_ms
+
+
+def _clusters(directory: Path) -> tuple[Cluster, Cluster]:
+    """Return a node of the earlier version and one of the current version, not yet started."""
+    earlier, current = Cluster(directory / "earlier", size=1), Cluster(directory / "current", size=1)
+    earlier.nodes[0].prefix = checked_out(COMMIT, directory / "source")
+    return earlier, current
+
+
+def _compare(name: str, load: Callable[[Node], None], queries: Mapping[str, str]) -> list[Claim]:
+    with tempfile.TemporaryDirectory(prefix="bench-") as temporary:
+        directory = Path(temporary)
+        earlier, current = _clusters(directory)
         with earlier:
             load(earlier.nodes[0])
         # Both versions read the same segments.
         subprocess.run(["cp", "-a", directory / "earlier", directory / "current"], check=True)
         with earlier, current:
             times = _measure(engines.cratepy(current.nodes[0]), engines.cratepy(earlier.nodes[0]), queries)
+    return _claims(name, *times)
+
+
+def _print_times(label: str, now_ms: float, before_ms: float) -> None:
+    print(f"{label:64} now {now_ms:7.1f}  before {before_ms:7.1f}  {now_ms / before_ms:.2f}", flush=True)
+
+
+def _claims(name: str, ours: list[float], theirs: list[float]) -> list[Claim]:
     return [
-        Claim(f"{name}, {kind} of {len(queries)}", total(times[0]), total(times[1]), "ms", commit, SLOWDOWN_MAX, True)
+        Claim(f"{name}, {kind} of {len(ours)}", total(ours), total(theirs), "ms", COMMIT, SLOWDOWN_MAX, True)
         for kind, total in {"sum": sum, "geometric mean": statistics.geometric_mean}.items()
     ]
 
@@ -58,5 +119,5 @@ def _measure(
         pairs = [[engines.milliseconds(engine, sql, runs=1) for engine in (current, earlier)] for _ in range(ROUNDS)]
         ours.append(statistics.median(pair[0] for pair in pairs))
         theirs.append(statistics.median(pair[1] for pair in pairs))
-        print(f"{label:32} now {ours[-1]:7.1f}  before {theirs[-1]:7.1f}  {ours[-1] / theirs[-1]:.2f}", flush=True)
+        _print_times(label, ours[-1], theirs[-1])
     return ours, theirs
