@@ -53,6 +53,8 @@ def made_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[
         names = [waiting.pop()]
         if chance.random() < 0.4:
             names.append(chance.choice([kind for kind in kinds if kind not in ("wiped", names[0])]))
+        if names[0] == "all_killed" and names[-1] in ("moved", "replicated"):
+            names.reverse()  # These faults are statements, which need a running node.
         faults = tuple(
             Fault(name, tuple(chance.sample(range(nodes), nodes)), chance.choice((0.3, 1, 3, 6, 10))) for name in names
         )
