@@ -121,7 +121,7 @@ class NestedQueries:
         changed = self.chance.sample(_VALUE_COLUMNS, self.chance.choice((1, 1, 2, 2, 3)))
         values = {name: self._window(COLUMNS[name]) for name in changed}
         if self.chance.random() < 0.1:
-            values["id"], bound = f"row_number() OVER (ORDER BY {_keys(self._total_order())})", bound + 1
+            values["id"], bound = _number(f"row_number() OVER (ORDER BY {_keys(self._total_order())})"), bound + 1
         if self.chance.random() < 0.4:
             self._last_order = [(changed[0], self._direction())]
         tail = optional(f" ORDER BY {self._output_order()}{self._limit()}") if self.chance.random() < 0.2 else ""
@@ -131,7 +131,7 @@ class NestedQueries:
         """Numbers the rows of a sorted subquery by a window that has no order of its own."""
         source, bound = self._source(depth)
         page = f"SELECT {_ALL} FROM {source} ORDER BY {_keys(self._total_order())}{optional(self._limit())}"
-        values = {"num": "row_number() OVER ()", "txt": "lag(txt) OVER ()"}
+        values = {"num": _number("row_number() OVER ()"), "txt": "lag(txt) OVER ()"}
         return Rows(f"SELECT {_items(values)} FROM ({page}) AS {self._name('x')}", bound)
 
     def _groups(self, depth: int) -> Rows:
@@ -390,3 +390,12 @@ def _items(values: Mapping[str, str], *, can_shrink: bool = True) -> str:
 
 def _keys(order: Order) -> str:
     return ", ".join(key + direction for key, direction in order)
+
+
+def _number(window: str) -> str:
+    """Keep PostgreSQL 15 from making a run condition of a comparison with this column.
+
+    Below a hash join it does not compute the window again when an outer row changes the value that it is compared with,
+    and so returns wrong rows.
+    """
+    return f"({window} + 0)"
