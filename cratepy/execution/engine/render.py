@@ -373,7 +373,7 @@ class Renderer:
         for item in relation.aggregates:
             assert isinstance(item.expression, Aggregate)
             values.append(f"{aggregate(item.expression, self._text, is_grouped=bool(keys))} AS c{item.id}")
-        grouping = [f"GROUP BY {', '.join(keys)}"] if keys else []
+        grouping = [f"GROUP BY {', '.join(dict.fromkeys(keys))}"] if keys else []
         rows = " ".join([f"FROM {child.source}", *self._where(child), *grouping])
 
         def select(shown: Iterable[str]) -> str:
