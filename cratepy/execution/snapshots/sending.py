@@ -15,7 +15,7 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, RequestTimeout
+from cratepy.errors import Condition, CrateError, RequestTimeout
 from cratepy.execution.cpu import Workers
 from cratepy.execution.snapshots.access import Repositories
 from cratepy.model.state import ClusterState
@@ -112,14 +112,14 @@ class ShardSender:
         with sending.scope:
             try:
                 sending.outcome = ShardSent(await self._send(request))
-            except (CrateError, OSError) as error:
+            except (CrateError, Condition, OSError) as error:  # A primary that was demoted raises StaleRouting.
                 problem = error.message if isinstance(error, CrateError) else str(error)
                 logger.warning("cannot send [%s][%d] to a repository: %s", request.table_uuid, request.shard, problem)
                 sending.outcome = ShardSent(problem=problem or type(error).__name__)
         sending.has_ended.set()
 
     async def _send(self, request: SendShard) -> Manifest:
-        """Raises CrateError, OSError."""
+        """Raises CrateError, StaleRouting, OSError."""
         shard = self._store.shard(request.table_uuid, request.shard)
         if shard is None or not shard.is_leading:
             raise CrateError("the primary is not on this node")
