@@ -12,7 +12,7 @@ import trio
 from cratepy.errors import StaleRouting
 from cratepy.execution.snapshots.sending import SendShard, ShardSender
 from cratepy.model.snapshots import RunningSnapshot
-from cratepy.storage.maintainer import Maintainer
+from cratepy.storage.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import fetch, lagging, run_script
@@ -142,16 +142,16 @@ def test_a_snapshot_has_partitions_that_its_handler_node_has_not_heard_of(tables
 
 def test_a_primary_that_is_demoted_while_it_is_sent_does_not_end_its_node() -> None:
     refusals = [StaleRouting("the shard is not the primary any more")]
-    hold = Maintainer.hold
+    hold = ShardMaintainer.hold
 
-    def hold_after_refusals(maintainer: Maintainer) -> Manifest:
+    def hold_after_refusals(maintainer: ShardMaintainer) -> Manifest:
         if refusals:
             raise refusals.pop()
         return hold(maintainer)
 
     async def script(node: Process) -> None:
         await create_tables(node, "WITH (number_of_replicas = 0)")
-        with mock.patch.object(Maintainer, "hold", hold_after_refusals):
+        with mock.patch.object(ShardMaintainer, "hold", hold_after_refusals):
             await node.sql("CREATE SNAPSHOT r.s ALL")
             assert (await wait_for_snapshot(node)).state == "SUCCESS"
         assert not refusals
