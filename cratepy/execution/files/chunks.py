@@ -244,6 +244,9 @@ class _Text:
         # A long row is looked at again only when its text has doubled, so that the time stays linear.
         if not is_final and len(self.rest) < min(2 * self.incomplete_bytes, limits.COPY_LINE_BYTES_MAX):
             return
+        is_unclosed = self.rest.startswith(b"{") and b"}" not in self.rest
+        if is_unclosed and not is_final and len(self.rest) <= limits.COPY_LINE_BYTES_MAX:
+            return  # No row can be complete, and decoding the unfinished one would take many times its size.
         self.incomplete_bytes = 0
         if end := self.splitter.find_json_lines_end(self.rest, is_last=self.is_all):
             yield self._take(end)
