@@ -10,10 +10,11 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from cratepy.execution.files.copy_to import _Files, _Shards
+from cratepy.execution.files.copy_to import _JsonFiles, _Shards
 from cratepy.model.relations import OutputColumn
 from cratepy.model.state import ClusterState
 from cratepy.model.types import BIGINT, TEXT
+from cratepy.protocols.http.replies import JsonLines
 from tests.execution.writes.fakes import NAME, table
 
 
@@ -36,7 +37,9 @@ def test_files_are_synced_before_they_get_their_names_and_their_directory_after(
     plan: Any = SimpleNamespace(
         query=query, names=("n",), is_whole=True, compression=None, is_parquet=False, partition_columns=0, table=NAME
     )
-    files = _Files(plan, _Shards(ClusterState(), table(shards=2), plan), str(tmp_path), job_id="job")
+    shards = _Shards(ClusterState(), table(shards=2), plan)
+    lines = JsonLines(columns[:1], plan.names, omitted_nulls=frozenset())
+    files = _JsonFiles(plan, lines, shards, str(tmp_path), ["t_0_.json", "t_1_.json"], job_id="job")
     files.create()
     files.append(pa.record_batch({"c1": pa.array([1, 2, 3]), "c2": pa.array(["1", "2", "3"])}))
     monkeypatch.setattr(os, "fsync", noted_sync)
