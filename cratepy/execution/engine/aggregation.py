@@ -32,6 +32,7 @@ from cratepy.execution.engine.guarding import guarded_arguments
 from cratepy.execution.engine.kernels import Stopped, encoded
 from cratepy.execution.engine.text_copies import TextCopy
 from cratepy.execution.engine.window_evaluators import window_function
+from cratepy.execution.engine.window_groups import ends_before_current_value
 from cratepy.execution.engine.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX
 from cratepy.functions.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_OF_HALVES, SUM_OF_WHOLES
 from cratepy.functions.arithmetic import decimal_quotient
@@ -367,6 +368,19 @@ def window(expression: Window, text: Text) -> str:
     """A window function or an aggregate with OVER."""
     if expression.function.startswith(EVALUATOR_PREFIX):
         return _evaluated(expression, text)
+    if not ends_before_current_value(expression):
+        return _over_frame(expression, text)
+    # The frame of a NULL, NaN or infinite key includes its peers, but the engine does not wait for later batches of them.
+    assert expression.frame is not None
+    with_peers = msgspec.structs.replace(expression.frame, end=FrameBound("current_row"))
+    order = expression.order_by[0].expression
+    key = render(order, text)
+    is_special = f"{key} IS NULL" + (f" OR isnan({key} - {key})" if order.type.kind in FLOAT_KINDS else "")
+    special = _over_frame(msgspec.structs.replace(expression, frame=with_peers), text)
+    return f"CASE WHEN {is_special} THEN {special} ELSE {_over_frame(expression, text)} END"
+
+
+def _over_frame(expression: Window, text: Text) -> str:
     parts: list[str] = []
     if expression.partition_by:
         parts.append("PARTITION BY " + ", ".join(render(part, text) for part in expression.partition_by))

@@ -50,5 +50,13 @@ def sort_expressions(group: Sequence[WindowCall]) -> list[Expression]:
     return [*first.partition_by, *(key.expression for key in first.order_by)]
 
 
+def ends_before_current_value(window: Window) -> bool:
+    """Return True for a RANGE frame that ends with ``n PRECEDING``, which is rendered as two windows."""
+    frame = window.frame
+    return frame is not None and frame.unit == "range" and frame.end.kind == "preceding" and len(window.order_by) == 1
+
+
 def _shares_sort(window: Window, first: Window) -> bool:
+    if ends_before_current_value(window) or ends_before_current_value(first):
+        return False  # The second of its windows could equal another one, which the engine refuses.
     return window.partition_by == first.partition_by and window.order_by == first.order_by[: len(window.order_by)]
