@@ -80,6 +80,10 @@ def _clusters(directory: Path) -> tuple[Cluster, Cluster]:
     """Return a node of the earlier version and one of the current version, not yet started."""
     earlier, current = Cluster(directory / "earlier", size=1), Cluster(directory / "current", size=1)
     earlier.nodes[0].prefix = checked_out(COMMIT, directory / "source")
+    # A node opens only a data directory of its own cluster.
+    (name,) = (setting for setting in earlier.nodes[0].settings if setting.startswith("cluster.name="))
+    node = current.nodes[0]
+    node.settings = (*(setting for setting in node.settings if not setting.startswith("cluster.name=")), name)
     return earlier, current
 
 
