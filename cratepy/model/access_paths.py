@@ -1,8 +1,9 @@
-"""The access paths that statements may take to their answers, by name, so that each can be closed.
+"""Names the access paths and other optimizations that a statement may use, so that a session can disable each of them.
 
-Every access path gives what the general way gives, only sooner. ``SET closed_access_paths = 'few_rows, top_k'`` (or ``'all'``) makes
-a session go without them: if an answer changes, that path is wrong. The setting travels with the statement, so it counts
-on every node. Whoever offers a path asks :func:`is_open` at its entrance; docs/architecture/access-paths.md says where each is.
+Every access path returns the same result as the general path, only faster. ``SET closed_access_paths = 'few_rows,
+top_k'`` (or ``'all'``) disables ("closes") paths for a session: if a result changes, that path has a bug. The setting
+is sent with the statement, so it applies on every node. The code that implements a path calls :func:`is_open` at its
+entry point; docs/architecture/access-paths.md says where each one is.
 """
 
 from __future__ import annotations
@@ -14,62 +15,65 @@ from typing import Final
 from cratepy.errors import SQLParseError
 from cratepy.model.schema import SettingValue
 
-#: The session setting that names what is closed.
+#: The session setting that lists the disabled access paths.
 CLOSED_PATHS: Final = "closed_access_paths"
 
 
 class AccessPath(StrEnum):
-    """A value is the name in the setting."""
+    """An optimization that a session can disable. Each value is the name used in ``closed_access_paths``."""
 
-    #: Statements that wait for nothing are done on the event loop, without a job.
+    #: Statements that do not have to wait run inline on the event loop, without a job.
     EVENT_LOOP = "event_loop"
-    #: SELECT of rows by their key asks the primaries for these rows. Closed: a search, which sees the last refresh.
+    #: A SELECT by primary key asks the primaries for those rows. If closed: a scan, which sees the last refresh.
     KEY_READS = "key_reads"
-    #: A read by key takes the plan of one that differs in nothing but the key written in the text.
+    #: A read by key reuses the plan of a statement whose text differs only in the key literal.
     KEY_TEXTS = "key_texts"
-    #: ``SELECT count(*) FROM t`` adds up what the shards know.
+    #: ``SELECT count(*) FROM t`` adds up the row counts that the shards keep.
     ROW_COUNTS = "row_counts"
-    #: A SELECT without FROM is computed where it arrives.
+    #: A SELECT without FROM is evaluated directly on the node that receives it.
     CONSTANT_ROWS = "constant_rows"
-    #: The elements of arrays that a statement brings are its rows as they are.
+    #: The elements of unnested arrays that come with a statement are used directly as its rows.
     UNNESTED_ARRAYS = "unnested_arrays"
-    #: A few rows are filtered, computed and counted in Python.
+    #: Small inputs are filtered, projected and counted in Python.
     FEW_ROWS = "few_rows"
-    #: The engine runs a fragment over few rows in one call. Closed: few rows take the ways that are made for many.
+    #: The engine runs a fragment with a small input in one call. If closed: small inputs take the paths meant for large
+    #: ones.
     SHORT_FRAGMENTS = "short_fragments"
-    #: ``ORDER BY _score DESC LIMIT k``: each shard gives its best k rows.
+    #: ``ORDER BY _score DESC LIMIT k``: each shard returns only its top k rows.
     TOP_K = "top_k"
     #: Text indexes find the rows of a MATCH and of selective ``=``, IN and LIKE. Closed: every row is tested.
     TEXT_INDEX = "text_index"
-    #: knn_match asks the indexes of vectors, which may miss a neighbour.
+    #: knn_match uses the vector indexes, which may miss a neighbour.
     VECTOR_INDEX = "vector_index"
-    #: Parts of objects are read from columns of their own. Closed: out of the whole object.
+    #: Sub-columns of objects are read from their own columns. If closed: they are extracted from the whole object.
     OBJECT_PARTS = "object_parts"
     #: Blocks whose statistics rule out the filter are not read.
     BLOCK_STATISTICS = "block_statistics"
-    #: Selective comparisons with plain columns ask indexes of blocks.
+    #: Selective comparisons on scalar columns use per-block indexes.
     COLUMN_INDEX = "column_index"
-    #: Conditions are tested on the codes of dictionaries and frames, before rows are decoded.
+    #: Predicates are evaluated on dictionary and frame-of-reference codes, before rows are decoded.
     CODE_FILTERS = "code_filters"
-    #: Texts are grouped by their codes.
+    #: Strings are grouped by their dictionary codes.
     CODE_GROUPS = "code_groups"
-    #: Filters and ORDER BY with LIMIT choose their rows before the other columns are read.
+    #: Late materialization: filters and ORDER BY with LIMIT select their rows before the other columns are read.
     LATE_READING = "late_reading"
-    #: The keys of a join's small side choose the rows that scans of the other side read.
+    #: Runtime filters: the keys of a join's small side restrict the rows that scans of the other side read.
     JOIN_FILTERS = "join_filters"
-    #: Groups that a statement has several times are computed once on each node.
+    #: An aggregation that occurs several times in a statement is computed once on each node.
     SHARED_GROUPS = "shared_groups"
-    #: A scan that fits the memory is read whole before the engine starts. Closed: block by block, as the engine asks.
+    #: A scan that fits in memory is read completely before the engine starts. If closed: block by block, on demand.
     WHOLE_SCANS = "whole_scans"
-    #: Groups and joins are tried in memory first. Closed: rows to be grouped go through files, and joins sort and merge.
+    #: Aggregations and joins are tried in memory first. If closed: aggregations spill to files and joins use
+    #: sort-merge.
     IN_MEMORY = "in_memory"
-    #: Local files whose rows are grouped or sorted are read by the engine's threads. Closed: all rows are read first.
+    #: Local files whose rows are grouped or sorted are read by the engine's threads. If closed: all rows are read
+    #: first.
     FILES_IN_ENGINE = "files_in_engine"
-    #: The sizes of tables decide where rows travel and which join comes first. Closed: every table may be large.
+    #: Table sizes determine the exchanges and the join order. If closed: every table is assumed to be possibly large.
     TABLE_SIZES = "table_sizes"
-    #: A search reads the copy of each shard that is nearest, or that spreads the work. Closed: the primary.
+    #: A query reads the nearest copy of each shard, or the one that spreads the load. If closed: the primary.
     REPLICA_READS = "replica_reads"
-    #: One plain row is written without Arrow.
+    #: A single row is written as a tuple, without Arrow.
     SINGLE_WRITES = "single_writes"
     #: A long VALUES list of literals is read without a syntax tree.
     LITERAL_ROWS = "literal_rows"
@@ -79,19 +83,24 @@ _ALL: Final = ", ".join(AccessPath)
 
 
 def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
-    """Whether a session with these settings may take the path."""
+    """Return True if a session with these settings may use the access path."""
     closed = settings.get(CLOSED_PATHS)
     return closed is None or path not in str(closed).split(", ")
 
 
 def off_event_loop(settings: Mapping[str, SettingValue]) -> dict[str, SettingValue]:
-    """The settings with those paths closed, too, that compute expressions on the event loop or row by row."""
+    """Return a copy of the settings that also closes the paths which evaluate expressions on the event loop or row by
+    row.
+    """
     paths = AccessPath.EVENT_LOOP, AccessPath.FEW_ROWS, AccessPath.SINGLE_WRITES, AccessPath.UNNESTED_ARRAYS
     return {**settings, CLOSED_PATHS: checked_paths(",".join((*paths, str(settings.get(CLOSED_PATHS, "")))))}
 
 
 def checked_paths(text: str) -> str:
-    """The setting's value as it is kept: known names, each once, or all. Raises SQLParseError."""
+    """Validate a value of ``closed_access_paths`` and return its canonical form: each name once, with ``all`` expanded.
+
+    Raises SQLParseError for an unknown name.
+    """
     names = {name.strip().lower() for name in text.split(",")} - {""}
     if names == {"all"}:
         return _ALL

@@ -1,6 +1,7 @@
-"""IP addresses as values of the type ``ip``: one text for one address, and what they are ordered by.
+"""Normalizes and orders values of the type ``ip``.
 
-In: an address as somebody writes it. Out: its normal form. In ``model`` because casts and the wire protocol read the same.
+Each address has exactly one canonical string. Casts and the wire protocol both use this module, so that they accept the
+same spellings.
 """
 
 from __future__ import annotations
@@ -9,12 +10,12 @@ import socket
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
-#: What stands before an IPv4 address in its IPv6 form.
+#: The hexadecimal prefix of an IPv4-mapped IPv6 address.
 _MAPPED: Final = "00000000000000000000ffff"
 
 
 def normal_address(text: str) -> str:
-    """The normal form; IPv4 written as IPv6 becomes IPv4. Raises ValueError."""
+    """Return the canonical string of an IP address; an IPv4-mapped IPv6 address becomes IPv4. Raises ValueError."""
     address = ip_address(text)
     if isinstance(address, IPv6Address):
         if address.scope_id is not None:
@@ -25,7 +26,7 @@ def normal_address(text: str) -> str:
 
 
 def address_order(address: str) -> str:
-    """An address in its normal form as 32 hexadecimal digits, which are ordered as the addresses are."""
+    """Return a sort key for a canonical IP address: 32 hexadecimal digits that sort in address order."""
     if ":" in address:
         return socket.inet_pton(socket.AF_INET6, address).hex()
     return _MAPPED + socket.inet_pton(socket.AF_INET, address).hex()

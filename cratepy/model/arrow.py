@@ -1,9 +1,10 @@
-"""SQL types as Arrow types, and SQL values to and from Arrow arrays.
+"""Maps SQL types to Arrow types, and converts SQL values to and from Arrow arrays.
 
-Two Arrow types exist for text: ``string_view`` in flight (the engine is twice as fast on it) and ``string`` at rest
-(half the bytes). Objects, JSON and shapes are JSON text. Numerics are decimals; those that may be of any size are texts
-in the order of their numbers (:mod:`cratepy.model.ordered_numbers`). Timestamps of both kinds are ``timestamp[ms]`` without a zone:
-a session's zone is always UTC, and the SQL type says which kind it is.
+Strings have two Arrow types: ``string_view`` during execution (the engine is twice as fast on it) and ``string`` in
+storage (half the bytes). Objects, JSON and shapes are JSON strings. Numerics are decimals, except that those of
+unlimited size are strings that sort in numeric order (:mod:`cratepy.model.ordered_numbers`). Timestamps with and
+without time zone are both ``timestamp[ms]`` without a zone: a session's zone is always UTC, and the SQL type
+distinguishes the two.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ _SIMPLE: Final[dict[str, pa.DataType]] = {
     "float_vector": pa.list_(pa.float32()),
     "oidvector": pa.list_(pa.int32()),
 }
-#: Kinds that are text in Arrow.
+#: The kinds that are represented as strings in Arrow.
 TEXT_KINDS: Final = frozenset(
     {
         "text",
@@ -64,21 +65,22 @@ TEXT_KINDS: Final = frozenset(
         "time with time zone",
     }
 )
-#: Of these, the ones whose text is JSON of a SQL value.
+#: The string kinds whose string is the JSON encoding of the SQL value.
 JSON_KINDS: Final = frozenset({"object", "geo_shape", "record", "time with time zone"})
 
 
 def arrow_type(data_type: DataType) -> pa.DataType:
-    """The Arrow type in flight."""
+    """Return the Arrow type that represents a SQL type during execution (strings are ``string_view``)."""
     return _arrow_type(data_type, pa.string_view())
 
 
 def stored_type(data_type: DataType) -> pa.DataType:
-    """The Arrow type at rest."""
+    """Return the Arrow type that represents a SQL type in storage (strings are ``string``)."""
     return _arrow_type(data_type, pa.string())
 
 
 def _arrow_type(data_type: DataType, text: pa.DataType) -> pa.DataType:
+    """Return the Arrow type of a SQL type, using ``text`` as the Arrow type of all strings."""
     kind = data_type.kind
     if kind in TEXT_KINDS:
         return text
@@ -96,25 +98,28 @@ def decimal_type(digits: int, scale: int) -> pa.DataType:
 
 
 def decimal_name(digits: int, scale: int) -> str:
-    """The decimal's type as the engine spells it."""
+    """Return the engine's name for a decimal type, such as ``Decimal128(10, 2)``."""
     return f"Decimal{128 if digits <= DECIMAL128_DIGITS_MAX else 256}({digits}, {scale})"
 
 
 def is_text(data_type: DataType) -> bool:
-    """Whether values of the type are texts in Arrow."""
+    """Return True if values of the type are represented as strings in Arrow."""
     return data_type.kind in TEXT_KINDS or (data_type.kind == "numeric" and decimal_digits(data_type) is None)
 
 
 def arrow_schema(columns: tuple[OutputColumn, ...]) -> pa.Schema:
-    """The schema of batches in flight: field ``c<id>`` per column, so that names never collide."""
+    """Return the Arrow schema of execution batches with these columns.
+
+    Fields are named ``c<id>``, so names never collide.
+    """
     return pa.schema([pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns])
 
 
 def to_arrow(values: list[Any], data_type: DataType, *, at_rest: bool = False) -> pa.Array:
-    """SQL values as an Arrow array. Values must already be of the type.
+    """Convert SQL values, which must already have the given type, to an Arrow array.
 
-    Decimals are rounded to the scale; one with too many digits raises NumericOverflow. Anything else that does not fit
-    raises ArrowInvalid.
+    ``for_storage`` selects the storage representation. Decimals are rounded to the scale; one with too many digits
+    raises NumericOverflow. Any other value that does not fit raises ArrowInvalid.
     """
     target = stored_type(data_type) if at_rest else arrow_type(data_type)
     try:
@@ -130,7 +135,10 @@ def _holds_decimals(data_type: DataType) -> bool:
 
 
 def _fitted(values: list[Any], data_type: DataType) -> list[Any]:
-    """Decimals (or arrays of them) as the type wants them: the way for values that do not fit as they are."""
+    """Round numerics (or arrays of them) to the scale of the type.
+
+    This is the slow path for values that Arrow rejected.
+    """
     if data_type.element is not None:
         element = data_type.element
         return [None if value is None else _fitted(value, element) for value in values]
@@ -141,6 +149,7 @@ def _fitted(values: list[Any], data_type: DataType) -> list[Any]:
 
 
 def _fitted_decimal(value: str, precision: int, scale: int) -> decimal.Decimal:
+    """Round a numeric to ``scale``. Raises NumericOverflow if it does not fit ``precision``."""
     number = decimal.Decimal(value)
     if number.is_finite() and number.adjusted() < precision - scale:
         rounded = number.quantize(decimal.Decimal(1).scaleb(-scale), decimal.ROUND_HALF_UP, _WIDE)
@@ -152,6 +161,7 @@ def _fitted_decimal(value: str, precision: int, scale: int) -> decimal.Decimal:
 
 
 def _encoded(values: list[Any], data_type: DataType) -> list[Any]:
+    """Convert SQL values to the Python objects from which pyarrow builds an array of this type."""
     kind = data_type.kind
     if kind in JSON_KINDS:
         return [None if value is None else json_text(value) for value in values]
@@ -173,12 +183,12 @@ def _encoded(values: list[Any], data_type: DataType) -> list[Any]:
 def json_text(value: Any) -> str:
     """Return the JSON text of an object's value, in which NaN and the infinities are strings, as they are on disk."""
     text = msgspec.json.encode(value).decode()
-    # The encoder writes null for them.
+    # The encoder writes null for non-finite floats.
     return msgspec.json.encode(spell_non_finite(value)).decode() if "null" in text else text
 
 
 def spell_non_finite(value: Any) -> Any:
-    """Replace NaN and the infinities, for which JSON has no numbers, by the strings that their types take back."""
+    """Replace NaN and the infinities, which JSON cannot represent, with strings that cast back to the same floats."""
     if type(value) is float and not math.isfinite(value):
         return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
     if type(value) is list:
@@ -189,7 +199,7 @@ def spell_non_finite(value: Any) -> Any:
 
 
 def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[Any]:
-    """An Arrow array as SQL values; the inverse of :func:`to_arrow` (either kind of text)."""
+    """Convert an Arrow array in either string representation to SQL values. This is the inverse of :func:`to_arrow`."""
     kind = data_type.kind
     if data_type.is_timestamp:
         result: list[Any] = array.cast(pa.int64()).to_pylist()
@@ -205,7 +215,7 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[A
         if not len(array):
             return []
         offsets = array.offsets.to_pylist()
-        # Of a cell of a block, or a slice: only what is in it.
+        # The array may be a slice of a larger one, such as one cell of a block: convert only its own elements.
         first = offsets[0]
         elements = from_arrow(array.values.slice(first, offsets[-1] - first), data_type.element)
         valid = array.is_valid().to_pylist()
@@ -214,6 +224,7 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[A
 
 
 def _decoded(values: list[Any], data_type: DataType) -> list[Any]:
+    """Convert the Python objects that pyarrow returns for an array of this type to SQL values."""
     kind = data_type.kind
     if kind in JSON_KINDS:
         decode = msgspec.json.decode
@@ -228,7 +239,9 @@ def _decoded(values: list[Any], data_type: DataType) -> list[Any]:
 
 
 def decimal_text(value: decimal.Decimal, data_type: DataType) -> str:
-    """Canonical text of a numeric: all digits of its scale, or no trailing zeros if the type has no scale."""
+    """Return the canonical string of a numeric: all digits of its scale, or no trailing zeros if the
+    type has no scale.
+    """
     text = format(value, "f")
     if data_type.precision is None and "." in text:
         text = text.rstrip("0").rstrip(".")

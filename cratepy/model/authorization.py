@@ -32,14 +32,15 @@ from cratepy.model.schema import TableDefinition
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 
-#: The permissions that show a table's rows. DML does so through RETURNING.
+#: The permissions that expose a table's rows. DML does so through RETURNING.
 _ROW_PERMISSIONS: Final[tuple[Permission, ...]] = ("DQL", "DML")
 
 
 def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> None:
-    """Refuses a plan that changes something which the user may not change.
+    """Raise an error if the plan changes something that the user may not change.
 
-    Raises MissingPrivilege or ObjectInUse; RelationUnknown or SchemaUnknown for a named object that is hidden.
+    Raises MissingPrivilege or ObjectInUse, or RelationUnknown or SchemaUnknown if a named object is hidden from the
+    user.
     """
     if access.is_superuser:
         return
@@ -70,7 +71,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             access.require("DDL")
             _require_on_tables(access, "DDL", state, plan.relations)
         case plans.RestoreSnapshotPlan():
-            # What the snapshot holds is checked when it has been read: see authorize_restored_table.
+            # The snapshot's contents are checked after it has been read: see authorize_restored_table.
             access.require("DDL")
             for table in plan.tables or ():
                 _require(access, "DDL", table.name)
@@ -99,7 +100,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
 
 
 def authorize_command(command: commands.Command, state: ClusterState, access: Access) -> None:
-    """Refuses a change of the cluster state that the user may not make. Raises what :func:`authorize_plan` raises."""
+    """Raise an error if the user may not run this cluster command. The errors are those of :func:`authorize_plan`."""
     if access.is_superuser:
         return
     match command:
@@ -190,9 +191,9 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
 def authorize_restored_table(
     source: TableDefinition, target: RelationName, state: ClusterState, access: Access
 ) -> None:
-    """Refuses to restore a table of a snapshot under a name at which its rows would lose their protection.
+    """Raise MissingPrivilege if the user may not restore this table, or if the target name would expose its rows.
 
-    Privileges follow a renamed table, so those of its present name count as well as those of its name in the snapshot.
+    Privileges follow a renamed table, so they are checked both for its current name and for its name in the snapshot.
     """
     present = state.current(source.uuid)
     for name in (source.name,) if present is None else (source.name, present.definition.name):
@@ -203,7 +204,10 @@ def authorize_restored_table(
 
 
 def refuse_denied_name(access: Access, name: RelationName) -> None:
-    """Refuses a foreign or subscribed table where the user is denied AL or DDL. AL on the cluster allows it elsewhere."""
+    """Raise MissingPrivilege if the user is denied AL or DDL on the name of a foreign or subscribed table.
+
+    For any other name, AL on the cluster is sufficient.
+    """
     permissions: tuple[Permission, ...] = ("AL", "DDL")
     for permission in permissions:
         if access.is_denied(permission, name.schema, name.name):
@@ -219,7 +223,10 @@ def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Ac
 
 
 def _authorize_swap(command: commands.SwapTables, access: Access) -> None:
-    """Privileges stay with the names, so a swap must not move rows to a name at which the user may do more."""
+    """Check the privileges for swapping two tables.
+
+    Privileges stay with the names, so a swap must not move rows to a name on which the user has more privileges.
+    """
     moves = [(command.source, command.target), (command.target, command.source)]
     for name, _ in moves:
         _require(access, "DDL", name)
@@ -285,7 +292,10 @@ def _authorize_object(known: CatalogObject, access: Access) -> None:
 
 
 def _refuse_hidden_dependents(objects: Iterable[CatalogObject], state: ClusterState, access: Access) -> None:
-    """The master refuses to drop an object that is in use as well, but its error would name the hidden dependent."""
+    """Raise ObjectInUse if one of the objects is used by an object that the user cannot see.
+
+    The master also refuses to drop an object that is in use, but its error would name the hidden dependent.
+    """
     for known in objects:
         if not all(access.sees(name.schema, name.name) for name, _ in find_dependents(state, known)):
             raise ObjectInUse(f"Cannot drop {known.key}. It is in use by another object")
@@ -311,18 +321,25 @@ def _authorize_published_tables(oids: Collection[int], state: ClusterState, acce
 
 
 def _require_owner(access: Access, kind: str, found: Publication | Subscription | None) -> None:
+    """Raise MissingPrivilege unless the user has AL and owns the publication or subscription, if it exists."""
     access.require("AL")
     if found is not None and found.owner != access.user:
         raise MissingPrivilege(f"A {kind} can only be changed by the owner or a superuser")
 
 
 def _require(access: Access, permission: Permission, name: RelationName) -> None:
-    """Requires the permission on a relation that the statement has named. The error may repeat that name."""
+    """Raise an error unless the user has the permission on a relation that the statement names.
+
+    The error may name it.
+    """
     access.require(permission, name.schema, name.name)
 
 
 def _require_on_all(access: Access, permission: Permission, names: Iterable[RelationName]) -> None:
-    """Requires the permission on objects that the statement need not have named. The error names none of them."""
+    """Raise MissingPrivilege unless the user has the permission on all of the objects.
+
+    The statement may not have named them, so the error names none of them.
+    """
     if not all(access.may(permission, name.schema, name.name) for name in names):
         raise MissingPrivilege(
             f"Missing '{permission}' privilege for user '{access.user}' on an object that the statement affects"
@@ -330,6 +347,9 @@ def _require_on_all(access: Access, permission: Permission, names: Iterable[Rela
 
 
 def _require_on_tables(access: Access, permission: Permission, state: ClusterState, uuids: Iterable[str]) -> None:
-    """Requires the permission on tables or partitions by uuid. A table that was dropped has nothing left to protect."""
+    """Raise MissingPrivilege unless the user has the permission on the tables or partitions with these uuids.
+
+    Tables that have been dropped are skipped.
+    """
     tables = filter(None, map(state.current, uuids))
     _require_on_all(access, permission, (table.definition.name for table in tables))

@@ -1,9 +1,10 @@
-"""murmur3 of many texts at once: an Arrow array of routing texts in, the hashes that choose their shards out, 0.1 µs each.
+"""Computes the murmur3 routing hashes of an Arrow array of strings with NumPy, in about 0.1 µs per string.
 
-The same numbers as ``mmh3.hash(text.encode("utf-16-le"), 0)``, without a Python string and two calls per text: for batches of a
-thousand rows that was as much work as their log. All texts take their steps together, longest first, so that those that are
-at their end drop out behind. Texts that are not ASCII, or so long that steps are dear for how many they are, are hashed one
-by one. Source: MurmurHash3_x86_32 (Appleby, public domain), seed 0.
+The results equal ``mmh3.hash(text.encode("utf-16-le"), 0)``, but need no Python string and two calls for each value;
+for batches of a thousand rows that cost as much as writing their translog. Each round of the hash processes all strings
+together. They are sorted longest first, so finished strings drop off the end. If any string is not ASCII, or the
+strings are too long relative to their number, they are hashed one by one. Source: MurmurHash3_x86_32 (Appleby, public
+domain), seed 0.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ import mmh3
 import numpy as np
 import pyarrow as pa
 
-#: A step of all texts takes some µs however few they are: as much as so many texts one by one, per character.
+#: A vectorized round takes some µs however few strings there are: per character, as much as hashing this many singly.
 _ROWS_PER_CHARACTER: Final = 16
 _NON_ASCII: Final = 0x80
 
 
 def hashes_of_texts(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]]:
-    """Signed 32-bit hashes (int64) of texts without NULLs."""
+    """Return the signed 32-bit murmur3 hash of each string, as an int64 array. The input must not contain NULLs."""
     assert texts.null_count == 0
     count = len(texts)
     if not count:
@@ -37,7 +38,7 @@ def hashes_of_texts(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]
         return _hashes(used.reshape(count, longest).T, lengths).view(np.int32).astype(np.int64)
     order = np.argsort(-lengths, kind="stable")
     starts, lengths = offsets[:-1][order].astype(np.int64), lengths[order]
-    # Behind the end of a text stands whatever follows it; no step looks there.
+    # Positions past the end of a string hold unrelated bytes, which no round uses.
     places = starts + np.arange(longest)[:, None]
     hashes: np.ndarray[Any, np.dtype[np.int64]] = np.empty(count, dtype=np.int64)
     hashes[order] = _hashes(data.take(places, mode="clip"), lengths).view(np.int32)
@@ -47,15 +48,18 @@ def hashes_of_texts(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]
 def _hashes(
     characters: np.ndarray[Any, np.dtype[np.uint8]], lengths: np.ndarray[Any, np.dtype[np.int32]]
 ) -> np.ndarray[Any, np.dtype[np.uint32]]:
-    """``characters[i]`` are the characters i of all texts, whose lengths fall; each is a UTF-16 unit of value below 128."""
-    # Blocks of two characters, those behind the end of a text as well: they are not used.
+    """Compute murmur3 of many ASCII strings, each character taken as one UTF-16 code unit.
+
+    ``characters[i]`` holds character i of every string. The strings must be sorted by descending length.
+    """
+    # Pack two characters into each 32-bit block. Blocks past the end of a string are built too, but not used.
     even = len(characters) & ~1
     blocks: np.ndarray[Any, np.dtype[np.uint32]] = characters[1:even:2].astype(np.uint32)
     blocks <<= np.uint32(16)
     blocks |= characters[0:even:2]
     blocks = _mixed(blocks)
     state: np.ndarray[Any, np.dtype[np.uint32]] = np.zeros(len(lengths), dtype=np.uint32)
-    #: How many texts have more than i whole blocks.
+    #: Entry i is the number of strings that have more than i complete blocks.
     longer: list[int] = np.searchsorted(-(lengths >> 1), -np.arange(len(blocks)), side="left").tolist()  # type: ignore[assignment]
     for i, count in enumerate(longer):
         part = state[:count]
@@ -78,6 +82,7 @@ def _hashes(
 
 
 def _mixed(block: np.ndarray[Any, np.dtype[np.uint32]]) -> np.ndarray[Any, np.dtype[np.uint32]]:
+    """Apply murmur3's block mixing step in place, and return the array."""
     block *= np.uint32(0xCC9E2D51)
     low = block >> np.uint32(17)
     block <<= np.uint32(15)

@@ -1,7 +1,8 @@
-"""Reads and writes the SQL values of ``bytea``, ``time`` and ``jsonb``: the texts that PostgreSQL prints for them.
+"""Parses and formats values of ``bytea``, ``time`` and ``jsonb``, which are represented by the strings PostgreSQL
+prints.
 
-Texts of ``bytea`` and ``time`` sort as their values do, so storage and the engine treat them as any other text. Every reader raises
-ValueError. Formats: PostgreSQL's manual, sections 8.4, 8.5.1.2 and 8.14.
+The strings of ``bytea`` and ``time`` sort in the order of their values, so storage and the engine treat them like any
+other string. All parsers raise ValueError. Formats: PostgreSQL's manual, sections 8.4, 8.5.1.2 and 8.14.
 """
 
 from __future__ import annotations
@@ -28,22 +29,24 @@ _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
 
 
 def bytea_text(data: bytes) -> str:
+    """Return the canonical string of a ``bytea`` value, in PostgreSQL's hex format."""
     return "\\x" + data.hex()
 
 
 def bytea_bytes(text: str) -> bytes:
-    """The bytes of the hex format or of the escape format."""
+    """Decode a ``bytea`` string in the hex format or the escape format to bytes."""
     if text.startswith("\\x"):
         return bytes.fromhex(text[2:])
     return _ESCAPE.sub(lambda found: b"\\" if found[1] == b"\\" else bytes([int(found[1], 8)]), text.encode())
 
 
 def parse_bytea(text: str) -> str:
+    """Return the canonical string of a ``bytea`` value given in the hex or escape format."""
     return bytea_text(bytea_bytes(text))
 
 
 def time_text(micros: int) -> str:
-    """``13:05:00.25`` of the microseconds since midnight."""
+    """Format microseconds since midnight as a time of day, such as ``13:05:00.25``."""
     if not 0 <= micros <= DAY_MICROS:
         raise ValueError(micros)
     seconds, fraction = divmod(micros, 1_000_000)
@@ -51,7 +54,7 @@ def time_text(micros: int) -> str:
 
 
 def time_micros(text: str) -> int:
-    """Microseconds since midnight. A date and a zone are ignored."""
+    """Parse a time of day and return the microseconds since midnight. A date and a time zone are ignored."""
     found = _TIME.fullmatch(text.strip().upper())
     if found is None or (found[4] and int(found[1]) > 12):
         raise ValueError(text)
@@ -60,11 +63,12 @@ def time_micros(text: str) -> int:
 
 
 def parse_time_of_day(text: str) -> str:
+    """Return the canonical string of a time of day given in any accepted format."""
     return time_text(time_micros(text))
 
 
 def json_document(text: str) -> Any:
-    """The Python value of a JSON text; fractions are Decimals."""
+    """Parse a JSON string into a Python value, with Decimals for numbers that are not integers."""
     try:
         return _DECODER.decode(text)
     except (msgspec.DecodeError, RecursionError, ArithmeticError) as error:
@@ -72,16 +76,17 @@ def json_document(text: str) -> Any:
 
 
 def document_text(document: Any) -> str:
-    """As ``json``: keys stay in their order."""
+    """Serialize a Python value as ``json``, keeping the order of keys."""
     return _ENCODER.encode(document).decode()
 
 
 def jsonb_text(document: Any, *, indent: int = 0) -> str:
-    """As ``jsonb``: shorter keys first, a blank behind commas and colons."""
+    """Serialize a Python value as ``jsonb``: shorter keys first, and a space after each comma and colon."""
     return msgspec.json.format(_ENCODER.encode(_sorted(document, 0)), indent=indent).decode()
 
 
 def _sorted(document: Any, depth: int) -> Any:
+    """Return the document with its keys in ``jsonb`` order and its numbers, unless extreme, without exponents."""
     if depth > limits.JSONB_DEPTH_MAX:
         raise StatementTooComplex(f"A jsonb value is nested deeper than {limits.JSONB_DEPTH_MAX} levels")
     if isinstance(document, dict):
@@ -95,16 +100,17 @@ def _sorted(document: Any, depth: int) -> Any:
 
 
 def parse_jsonb(text: str) -> str:
+    """Return the canonical ``jsonb`` string of a JSON string."""
     return jsonb_text(json_document(text))
 
 
 def parse_json(text: str) -> str:
-    """The text as it is, if it is JSON."""
+    """Return the string unchanged if it is valid JSON. Raises ValueError otherwise."""
     json_document(text)
     return text
 
 
-#: Kind → what makes its SQL value of any text that PostgreSQL reads.
+#: For each kind, the function that converts any string that PostgreSQL accepts to the canonical SQL value.
 PARSERS: Final = {
     "bytea": parse_bytea,
     "time without time zone": parse_time_of_day,

@@ -1,4 +1,4 @@
-"""What a statement takes along of the cluster state, for functions that are asked about relations, users and roles."""
+"""Defines the extract of the cluster state that is sent with a statement whose functions look up relations or roles."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from cratepy.model.types import NamedType
 
 
 class CatalogFacts(msgspec.Struct, frozen=True):
-    """The relations of a cluster state, for functions that turn oids into names and definitions."""
+    """The catalog objects of a cluster state, for functions that turn oids into names and definitions."""
 
     tables: tuple[TableDefinition, ...] = ()
     views: tuple[ViewDefinition, ...] = ()
-    #: Users and roles by name, but the superuser.
+    #: Users and roles by name, except the superuser.
     roles: dict[str, Role] = {}
     sequences: tuple[SequenceDefinition, ...] = ()
     types: tuple[NamedType, ...] = ()

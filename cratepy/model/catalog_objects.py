@@ -1,4 +1,7 @@
-"""What users define besides tables, views and sequences. The cluster state keeps all of it in one mapping, by ``key``."""
+"""Defines user-defined types and functions, foreign servers, user mappings and foreign tables.
+
+The cluster state keeps all of these in one mapping, by ``key``.
+"""
 
 from __future__ import annotations
 
@@ -12,26 +15,28 @@ from cratepy.model.types import DataType, Field, innermost
 
 
 class _Defined(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="$"):
+    """The base class of named catalog objects other than tables, views and sequences."""
+
     name: RelationName
 
     @property
     def sql_name(self) -> str:
-        """As defaults, checks and generated columns are stored with it."""
+        """The quoted, qualified name, as it appears in stored defaults, checks and generated columns."""
         return quoted_name(*filter(None, (self.name.schema, self.name.name)))
 
     @property
     def key(self) -> str:
-        """Its kind and name, which errors show, too."""
+        """The object's kind and name. It is the key in the cluster state and also appears in error messages."""
         return f"{self.__struct_config__.tag} {self.sql_name}"
 
     @property
     def types(self) -> tuple[DataType, ...]:
-        """The types that it is made of."""
+        """The data types that the object's definition refers to."""
         return ()
 
 
 class UserType(_Defined, frozen=True, kw_only=True, tag="type"):
-    """An enum or a composite type. Every column of it has a copy of its definition."""
+    """An enum or composite type. Every column of this type holds a copy of its definition."""
 
     type: DataType
 
@@ -41,7 +46,11 @@ class UserType(_Defined, frozen=True, kw_only=True, tag="type"):
 
 
 class UserFunction(_Defined, frozen=True, kw_only=True, tag="function"):
-    """``source`` defines a function of the same name in ``javascript`` or ``python``. An aggregate is called with the values of a group."""
+    """A user-defined function or aggregate.
+
+    ``source`` defines a function of the same name in ``javascript`` or ``python``. An aggregate is called with all
+    values of a group.
+    """
 
     parameters: tuple[DataType, ...]
     result: DataType
@@ -51,6 +60,7 @@ class UserFunction(_Defined, frozen=True, kw_only=True, tag="function"):
 
     @property
     def specific_name(self) -> str:
+        """The name with the parameter types, which identifies one overload."""
         return f"{self.name.name}({', '.join(kind.name for kind in self.parameters)})"
 
     @property
@@ -63,7 +73,7 @@ class UserFunction(_Defined, frozen=True, kw_only=True, tag="function"):
 
 
 class ForeignServer(_Defined, frozen=True, kw_only=True, tag="server"):
-    """Another database. Its name has no schema."""
+    """Another database that foreign tables read from. Its name has no schema."""
 
     wrapper: str
     owner: str
@@ -71,7 +81,7 @@ class ForeignServer(_Defined, frozen=True, kw_only=True, tag="server"):
 
 
 class UserMapping(_Defined, frozen=True, kw_only=True, tag="user mapping"):
-    """How the user whose name it has, or ``public``, logs in to a server."""
+    """The credentials with which the user of this name, or ``public``, logs in to a foreign server."""
 
     server: str
     options: dict[str, str] = {}
@@ -99,12 +109,13 @@ CatalogObject = UserType | UserFunction | ForeignServer | UserMapping | ForeignT
 
 
 def user_type(data_type: DataType) -> UserType:
+    """Return the catalog object for a user-defined data type."""
     assert data_type.named is not None
     return UserType(name=RelationName(data_type.named.schema, data_type.named.name), type=data_type)
 
 
 def user_types_in(data_type: DataType) -> Iterator[DataType]:
-    """The type, its elements and its attributes, as far as users have defined them."""
+    """Yield the user-defined types among a type, its array elements and its attributes, recursively."""
     inner = innermost(data_type)
     if inner.named is not None and inner.named.schema != "pg_catalog":
         yield inner

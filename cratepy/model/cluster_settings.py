@@ -1,8 +1,8 @@
-"""The settings of a cluster: names, kinds of value, defaults, and which may change while it runs.
+"""Lists the cluster settings: their names, types and defaults, and which of them can change at run time.
 
-Facts, kept as text: CrateDB's names and defaults (docs: config/cluster; defaults as a fresh node of CrateDB 6.4 shows them in
-``sys.cluster``). ``sql`` checks SET GLOBAL against them, ``execution`` shows them. That a setting is here says that it can be
-set, not that something reads it: what has an effect is in docs/operations/clusters.md.
+The names and defaults are CrateDB's (docs: config/cluster; the defaults are those that a fresh node of CrateDB 6.4
+shows in ``sys.cluster``). ``sql`` checks SET GLOBAL against this list, and ``execution`` displays it. A listed setting
+can be set, but does not necessarily have an effect: docs/operations/clusters.md says which ones do.
 """
 
 from __future__ import annotations
@@ -89,18 +89,22 @@ text udc.url https://udc.crate.io/ fixed
 
 @dataclass(frozen=True, slots=True)
 class ClusterSetting:
-    """``kind`` is boolean, integer, time, size, share, number, text, or empty where ``words`` are all there is."""
+    """The declaration of a cluster setting.
+
+    ``kind`` is boolean, integer, time, size, share, number or text. It is empty if the only valid values are ``words``.
+    """
 
     name: str
     kind: str
     words: tuple[str, ...]
     default: SettingValue
     minimum: int | None
-    #: Whether SET GLOBAL may change it; the others are for crate.yml.
+    #: True if SET GLOBAL may change the setting. The others can only be set in crate.yml.
     is_dynamic: bool
 
 
 def _read(line: str) -> ClusterSetting:
+    """Parse one line of ``_TABLE`` into a setting's declaration."""
     kind, name, *rest = line.split()
     is_dynamic = "fixed" not in rest
     minimum = next((int(part.removeprefix(">=")) for part in rest if part.startswith(">=")), None)

@@ -1,6 +1,7 @@
-"""Commands that change the cluster state: what a node asks the master for.
+"""Defines the commands that nodes send to the master to change the cluster state.
 
-``cluster.commands.apply(state, command)`` is pure: everything that needs time or chance (uuids) is in the command.
+``cluster.commands.apply(state, command)`` is a pure function, so timestamps and random values (uuids) are part of the
+command.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ from cratepy.model.snapshots import RunningRestore, RunningSnapshot, SnapshotSta
 
 
 class CreateTable(msgspec.Struct, frozen=True, tag_field="$", tag="create_table", kw_only=True):
-    """``definition.oid`` is 0; the master sets it. Fails with RelationAlreadyExists unless ``if_not_exists``."""
+    """Creates a table. Fails with RelationAlreadyExists unless ``if_not_exists`` is set.
+
+    ``definition.oid`` is 0; the master assigns it.
+    """
 
     definition: TableDefinition
     if_not_exists: bool = False
@@ -41,37 +45,38 @@ class DropTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_table", kw
 
 
 class NewPartition(msgspec.Struct, frozen=True, array_like=True):
-    """A partition that may come to be: its uuid, and the key texts of its values."""
+    """A partition to create: its uuid, and its partition values as key strings."""
 
     uuid: str
     values: tuple[str | None, ...]
 
 
 class CreatePartitions(msgspec.Struct, frozen=True, tag_field="$", tag="create_partitions", kw_only=True):
-    """Make those that are not there yet, all or none: rows wait for them."""
+    """Atomically creates those of the partitions that do not exist yet. A write is waiting for them."""
 
     table_uuid: str
     partitions: tuple[NewPartition, ...]
 
 
 class DropPartitions(msgspec.Struct, frozen=True, tag_field="$", tag="drop_partitions", kw_only=True):
-    """Drop partitions with their rows; those that are gone already are fine."""
+    """Drops partitions with their rows. Partitions that no longer exist are ignored."""
 
     table_uuid: str
     partitions: tuple[str, ...]
 
 
 class AddColumns(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns", kw_only=True):
-    """Add top-level columns, and parts of object columns (``object_fields``: column name → new type of the column).
+    """Adds top-level columns, and sub-columns of object columns (``object_fields`` has each such column with its new
+    type).
 
-    Columns that are there already with the same type are fine (two writers saw the same new key); with another type it
-    is a ColumnValidation. Oids of the columns are 0; the master sets them.
+    A column that already exists with the same type is ignored, since two writers may have seen the same new key. With
+    another type the command fails with ColumnValidation. The oids of the columns are 0; the master assigns them.
     """
 
     table_uuid: str
     columns: tuple[ColumnDefinition, ...] = ()
     object_fields: tuple[ColumnDefinition, ...] = ()
-    #: Indexes of new parts of objects, and the custom analyzers that new columns and indexes use.
+    #: The indexes of new sub-columns, and the custom analyzers that new columns and indexes use.
     indexes: tuple[IndexDefinition, ...] = ()
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     #: CHECK constraints of the new columns.
@@ -84,10 +89,11 @@ class AddColumns(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns", 
 
 
 class ChangeTable(msgspec.Struct, frozen=True, tag_field="$", tag="change_table", kw_only=True):
-    """A new definition instead of the one with ``definition.version``: columns dropped or renamed, constraints, defaults.
+    """Replaces a table's definition, to drop or rename columns or to change constraints or defaults.
 
-    Made of a whole definition because texts of expressions change with the names in them, and only ``sql`` reads those.
-    Fails with VersionConflict if the table has changed since; the statement is then compiled again.
+    The command carries a whole definition because stored expressions change with the names in them, and only ``sql``
+    can parse them. It fails with VersionConflict if the table's version is no longer ``definition.version``; the
+    statement is then compiled again.
     """
 
     definition: TableDefinition
@@ -115,78 +121,82 @@ class DropSchema(msgspec.Struct, frozen=True, tag_field="$", tag="drop_schema", 
 
 
 class AlterTableSettings(msgspec.Struct, frozen=True, tag_field="$", tag="alter_settings", kw_only=True):
-    """New values of table settings; None removes one.
+    """Changes table settings. A value of None removes the setting.
 
-    Of a partitioned table they hold for all partitions, those to come, too; ``number_of_shards`` for those to come only.
+    For a partitioned table the settings apply to all existing and future partitions, except that ``number_of_shards``
+    applies only to future ones.
     """
 
     name: RelationName
     settings: dict[str, SettingValue]
-    #: The uuid of the only partition that is meant.
+    #: The uuid of the only partition to change, if any.
     partition: str = ""
-    #: ONLY: partitions that are there stay as they are.
+    #: ALTER TABLE ONLY: existing partitions are not changed.
     is_for_new: bool = False
 
 
 class RenameTable(msgspec.Struct, frozen=True, tag_field="$", tag="rename_table", kw_only=True):
-    """A table or a view."""
+    """Renames a table or a view."""
 
     name: RelationName
     new_name: str
 
 
 class SwapTables(msgspec.Struct, frozen=True, tag_field="$", tag="swap_tables", kw_only=True):
-    """The two tables exchange their names at once; with ``drops_source`` the one that is called ``source`` then goes."""
+    """Atomically swaps the names of two tables.
+
+    With ``drops_source``, the table that is then named ``source`` is dropped.
+    """
 
     source: RelationName
     target: RelationName
     drops_source: bool = False
-    #: Copies of each shard that must be there first: a number or ``all``; empty: the primaries.
+    #: How many copies of each shard must be active first: a number or ``all``. Empty means the primaries.
     active_shards: str = ""
 
 
 class CreateAnalyzer(msgspec.Struct, frozen=True, tag_field="$", tag="create_analyzer"):
-    """Make an analyzer, or make it anew; tables keep the one they were made with."""
+    """Creates or replaces an analyzer. Existing tables keep the definition that they were created with."""
 
     analyzer: AnalyzerDefinition
 
 
 class DropAnalyzer(msgspec.Struct, frozen=True, tag_field="$", tag="drop_analyzer"):
-    """Fails with AnalyzerUnknown."""
+    """Drops a custom analyzer. Fails with AnalyzerUnknown if it does not exist."""
 
     name: str
 
 
 class SetClusterSettings(msgspec.Struct, frozen=True, tag_field="$", tag="set_settings", kw_only=True):
-    """None resets a setting."""
+    """Changes cluster settings. A value of None resets the setting."""
 
     settings: dict[str, SettingValue]
     is_persistent: bool = False
 
 
 class RetireNodes(msgspec.Struct, frozen=True, tag_field="$", tag="retire_nodes"):
-    """These nodes, and no others, shall not vote and not be master: they are being taken out of service."""
+    """Sets the complete list of nodes that are being decommissioned. They may neither vote nor become master."""
 
     node_ids: tuple[str, ...]
 
 
 class RetryFailedShards(msgspec.Struct, frozen=True, tag_field="$", tag="retry_failed"):
-    """Forget how often copies could not be opened: they are tried again."""
+    """Resets the failure counts of shard copies that could not be opened, so that they are tried again."""
 
 
 class StartedCopy(msgspec.Struct, frozen=True, kw_only=True):
-    """A copy that a node has open, under the primary term it was opened for."""
+    """A shard copy that a node has opened, with the primary term that it was opened for."""
 
     table_uuid: str
     shard: int
     allocation_id: str
     primary_term: int
-    #: Of a replica: the :attr:`ShardCopy.attempt` in which it became complete.
+    #: For a replica, the :attr:`ShardCopy.attempt` in which it became in-sync.
     attempt: int | None = None
 
 
 class ShardsStarted(msgspec.Struct, frozen=True, tag_field="$", tag="shards_started"):
-    """A node has opened or recovered its copies."""
+    """Reports that a node has opened or recovered these shard copies."""
 
     copies: tuple[StartedCopy, ...]
 
@@ -200,7 +210,7 @@ class ShardFailed(msgspec.Struct, frozen=True, tag_field="$", tag="shard_failed"
 
 
 class CopyStale(msgspec.Struct, frozen=True, tag_field="$", tag="copy_stale", kw_only=True):
-    """A primary asks to go on without a copy that does not take its writes."""
+    """A primary's request to remove from the in-sync set a shard copy that fails to apply its writes."""
 
     table_uuid: str
     shard: int
@@ -211,7 +221,7 @@ class CopyStale(msgspec.Struct, frozen=True, tag_field="$", tag="copy_stale", kw
 
 
 class CopyMove(msgspec.Struct, frozen=True, array_like=True):
-    """A copy that shall be on another node."""
+    """A shard copy to relocate, and the node to move it to."""
 
     table_uuid: str
     shard: int
@@ -220,25 +230,28 @@ class CopyMove(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MoveCopies(msgspec.Struct, frozen=True, tag_field="$", tag="move_copies"):
-    """Begin these moves; one that is not possible any more is left out."""
+    """Starts relocating shard copies. Moves that are no longer possible are skipped."""
 
     moves: tuple[CopyMove, ...]
 
 
 class DiskFilled(msgspec.Struct, frozen=True, tag_field="$", tag="disk_filled"):
-    """How full the disk of a node is: the highest watermark below it, empty if there is none."""
+    """Reports a node's disk usage. ``level`` is the highest watermark that it exceeds, or empty for none."""
 
     node_id: str
     level: str
 
 
 class RerouteShard(msgspec.Struct, frozen=True, tag_field="$", tag="reroute", kw_only=True):
-    """ALTER TABLE … REROUTE. ``action``: move, allocate_replica, promote_replica, allocate_stale_primary, allocate_empty_primary, cancel."""
+    """Executes ALTER TABLE … REROUTE.
+
+    ``action`` is move, allocate_replica, promote_replica, allocate_stale_primary, allocate_empty_primary or cancel.
+    """
 
     table_uuid: str
     shard: int
     action: str
-    #: Names or ids. ``target`` only of a move.
+    #: Node names or ids. Only a move has a ``target``.
     node: str
     target: str = ""
     accepts_data_loss: bool = False
@@ -254,14 +267,17 @@ class FoundCopy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CopiesFound(msgspec.Struct, frozen=True, tag_field="$", tag="copies_found"):
-    """A node has these copies of shards without a primary, and the cluster state does not say so."""
+    """Reports copies on a node's disk that the cluster state does not list, for shards that have no primary."""
 
     node_id: str
     copies: tuple[FoundCopy, ...]
 
 
 class AllocateDelayed(msgspec.Struct, frozen=True, tag_field="$", tag="allocate_delayed"):
-    """Nodes that left are not waited for any more: their replicas are made elsewhere. ``tables``: of these; empty: of all."""
+    """Ends the wait for nodes that left, so that their replicas are allocated elsewhere.
+
+    ``tables`` limits this to certain tables; empty means all.
+    """
 
     node_ids: tuple[str, ...]
     tables: tuple[str, ...] = ()
@@ -272,7 +288,11 @@ class CreateRole(msgspec.Struct, frozen=True, tag_field="$", tag="create_role"):
 
 
 class AlterRole(msgspec.Struct, frozen=True, tag_field="$", tag="alter_role", kw_only=True):
-    """``password``: a verifier, empty for none, None for no change; a setting that is None is removed."""
+    """Changes a user or role.
+
+    ``password`` is a verifier; empty removes the password, and None leaves it unchanged. A setting whose value is None
+    is removed.
+    """
 
     name: str
     password: str | None = None
@@ -288,7 +308,7 @@ class DropRole(msgspec.Struct, frozen=True, tag_field="$", tag="drop_role", kw_o
 
 
 class ChangePrivileges(msgspec.Struct, frozen=True, tag_field="$", tag="change_privileges", kw_only=True):
-    """GRANT, DENY (privileges say so themselves) or REVOKE of privileges."""
+    """Grants, denies or revokes privileges. Each privilege says whether it is a grant or a denial."""
 
     privileges: tuple[Privilege, ...]
     roles: tuple[str, ...]
@@ -296,7 +316,7 @@ class ChangePrivileges(msgspec.Struct, frozen=True, tag_field="$", tag="change_p
 
 
 class GrantRoles(msgspec.Struct, frozen=True, tag_field="$", tag="grant_roles", kw_only=True):
-    """GRANT or REVOKE of roles."""
+    """Grants roles to other roles, or revokes them."""
 
     granted: tuple[str, ...]
     roles: tuple[str, ...]
@@ -305,32 +325,35 @@ class GrantRoles(msgspec.Struct, frozen=True, tag_field="$", tag="grant_roles", 
 
 
 class PutRepository(msgspec.Struct, frozen=True, tag_field="$", tag="put_repository", kw_only=True):
-    """A new repository, or one with other settings instead of ``replaced``; fails with VersionConflict if that is not the present one."""
+    """Creates a repository, or changes the settings of ``replaced``.
+
+    Fails with VersionConflict if ``replaced`` is not the current definition.
+    """
 
     repository: Repository
     replaced: Repository | None = None
 
 
 class DropRepository(msgspec.Struct, frozen=True, tag_field="$", tag="drop_repository"):
-    """Forget it; what is in it stays."""
+    """Unregisters a repository. Its contents are not deleted."""
 
     name: str
 
 
 class BeginSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="begin_snapshot"):
     snapshot: RunningSnapshot
-    #: Uuids of the tables of which the snapshot gets every partition that the master knows.
+    #: The uuids of the tables for which the snapshot includes every partition that the master knows.
     whole_tables: tuple[str, ...] = ()
 
 
 class AbortSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="abort_snapshot"):
-    """Stop it; the master removes what there is of it, and then ends it."""
+    """Aborts a running snapshot. The master deletes what has been written and then ends the snapshot."""
 
     id: str
 
 
 class EndSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="end_snapshot", kw_only=True):
-    """It runs no more. ``state`` ABORTED: there is nothing left to remember."""
+    """Records that a snapshot is no longer running. No record is kept of one whose ``state`` is ABORTED."""
 
     id: str
     state: SnapshotState
@@ -339,22 +362,28 @@ class EndSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="end_snapshot"
 
 
 class RestoredTable(msgspec.Struct, frozen=True, kw_only=True):
-    """A table or partition of a snapshot, with a new uuid. ``definition.oid`` is 0; the master sets it."""
+    """A table or partition to restore from a snapshot, with a new uuid.
+
+    ``definition.oid`` is 0; the master assigns it.
+    """
 
     definition: TableDefinition
-    #: Of each shard: the primary term that its rows were written under at most.
+    #: For each shard, the highest primary term under which its rows were written.
     primary_terms: tuple[int, ...] = ()
-    #: Its partitions may become those of a table that is there under its name.
+    #: True if its partitions may be added to an existing table of the same name.
     may_join: bool = False
     #: The uuid that the table had when the snapshot was made.
     saved_uuid: str = ""
 
 
 class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restore", kw_only=True):
-    """Make all of it or nothing. Tables must not exist; the rest takes the place of what has the same name."""
+    """Starts a restore by atomically creating all of its objects.
+
+    The tables must not exist. Other objects replace those of the same name.
+    """
 
     restore: RunningRestore
-    #: Tables before their partitions.
+    #: Each table precedes its partitions.
     tables: tuple[RestoredTable, ...] = ()
     views: tuple[ViewDefinition, ...] = ()
     roles: tuple[Role, ...] = ()
@@ -364,14 +393,14 @@ class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restor
 
 
 class EndRestore(msgspec.Struct, frozen=True, tag_field="$", tag="end_restore", kw_only=True):
-    """All its tables are there; or, if there is a ``reason``, it has failed, and they go."""
+    """Ends a restore. If ``reason`` is set, the restore has failed and its tables are dropped."""
 
     id: str
     reason: str = ""
 
 
 class BeginResize(msgspec.Struct, frozen=True, tag_field="$", tag="begin_resize", kw_only=True):
-    """Give a table or partition so many shards. A resize to another number that is running is given up."""
+    """Starts changing the number of shards of a table or partition. A running resize to another number is abandoned."""
 
     table_uuid: str
     shards: int
@@ -380,7 +409,9 @@ class BeginResize(msgspec.Struct, frozen=True, tag_field="$", tag="begin_resize"
 
 
 class AdvanceResize(msgspec.Struct, frozen=True, tag_field="$", tag="advance_resize", kw_only=True):
-    """If the resize is still in this step: seal the table, open it again, or with a ``failure`` give up."""
+    """Advances a resize that is still in ``step``: seals or unseals the table, or abandons the resize
+    with ``failure``.
+    """
 
     mirror_uuid: str
     step: int
@@ -395,7 +426,7 @@ class MirrorReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReportMirrors(msgspec.Struct, frozen=True, tag_field="$", tag="report_mirrors"):
-    """How far shards of mirrors have come. A mirror that has all rows of a sealed table takes its place."""
+    """Reports the progress of mirror shards. A mirror that has all rows of a sealed table replaces that table."""
 
     reports: tuple[MirrorReport, ...]
 
@@ -405,7 +436,7 @@ class CreatePublication(msgspec.Struct, frozen=True, tag_field="$", tag="create_
 
 
 class AlterPublication(msgspec.Struct, frozen=True, tag_field="$", tag="alter_publication", kw_only=True):
-    """Add these tables (oids), take them out, or have only these."""
+    """Adds tables (given by oid) to a publication, removes them, or replaces its list of tables."""
 
     name: str
     action: Literal["add", "drop", "set"]
@@ -417,7 +448,7 @@ class DropPublication(msgspec.Struct, frozen=True, tag_field="$", tag="drop_publ
 
 
 class CreateSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="create_subscription", kw_only=True):
-    """The subscription with a mirror of each table that is ``published``, or nothing."""
+    """Atomically creates a subscription and a mirror of each table in ``published``."""
 
     subscription: Subscription
     published: PublishedTables | None = None
@@ -429,7 +460,7 @@ class EnableSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="enable
 
 
 class SyncSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="sync_subscription", kw_only=True):
-    """Follow the publisher's tables, partitions and columns; or note the ``problem`` why they are not known."""
+    """Applies the publisher's current tables, partitions and columns, or records the ``problem`` in fetching them."""
 
     name: str
     id: str
@@ -438,7 +469,7 @@ class SyncSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="sync_sub
 
 
 class DropSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="drop_subscription"):
-    """Its tables stay, and can be written."""
+    """Drops a subscription. Its tables remain and become writable."""
 
     name: str
 
@@ -450,14 +481,17 @@ class CreateSequence(msgspec.Struct, frozen=True, tag_field="$", tag="create_seq
 
 
 class DropSequences(msgspec.Struct, frozen=True, tag_field="$", tag="drop_sequences", kw_only=True):
-    """With ``cascade`` the defaults that use them go, too."""
+    """Drops sequences. With ``cascade``, the column defaults that use them are removed too."""
 
     keys: tuple[str, ...]
     cascade: bool = False
 
 
 class ReserveNumbers(msgspec.Struct, frozen=True, tag_field="$", tag="reserve_numbers", kw_only=True):
-    """Move a counter on to ``last``. Fails with VersionConflict unless it is as ``seen``."""
+    """Reserves sequence values by advancing the counter to ``last``.
+
+    Fails with VersionConflict unless it equals ``seen``.
+    """
 
     key: str
     seen: Counter | None
@@ -465,7 +499,7 @@ class ReserveNumbers(msgspec.Struct, frozen=True, tag_field="$", tag="reserve_nu
 
 
 class SetCounter(msgspec.Struct, frozen=True, tag_field="$", tag="set_counter", kw_only=True):
-    """``setval`` and RESTART."""
+    """Sets the counter of a sequence, for ``setval`` and RESTART."""
 
     key: str
     last: int
@@ -473,14 +507,14 @@ class SetCounter(msgspec.Struct, frozen=True, tag_field="$", tag="set_counter", 
 
 
 class PutObjects(msgspec.Struct, frozen=True, tag_field="$", tag="put_objects", kw_only=True):
-    """``if_exists`` is ``fail``, ``skip`` or ``replace``."""
+    """Creates catalog objects. ``if_exists`` is ``fail``, ``skip`` or ``replace``."""
 
     objects: tuple[CatalogObject, ...]
     if_exists: str = "fail"
 
 
 class DropObjects(msgspec.Struct, frozen=True, tag_field="$", tag="drop_objects", kw_only=True):
-    """Fails if anything else uses one of them."""
+    """Drops catalog objects. Fails if any other object uses one of them."""
 
     objects: tuple[CatalogObject, ...]
 

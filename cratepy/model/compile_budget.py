@@ -55,9 +55,10 @@ _BUDGET: Final[ContextVar[CompileBudget | None]] = ContextVar("compile_budget", 
 
 
 def spend(steps: int) -> None:
-    """Charge the running compilation, if there is one.
+    """Charge ``steps`` to the budget of the running compilation, if there is one.
 
-    Raises NeedsWorkerThread on the event loop, and StatementTooComplex or CompilationCancelled on a worker thread.
+    If the budget is exhausted or cancelled, this raises NeedsWorkerThread on the event loop, and StatementTooComplex or
+    CompilationCancelled on a worker thread.
     """
     budget = _BUDGET.get()
     if budget is None:
@@ -73,7 +74,10 @@ def spend(steps: int) -> None:
 
 
 def count_text(chars: int) -> None:
-    """Charge for parsing the text of a statement or view. On a worker thread a longer text earns a larger budget."""
+    """Charge the compile budget for parsing a statement or view.
+
+    On a worker thread, a longer text also raises the budget.
+    """
     budget = _BUDGET.get()
     if budget is not None and not budget.is_inline:
         budget.steps_max = min(budget.steps_max + chars * limits.COMPILE_STEPS_PER_CHAR, limits.COMPILE_STEPS_MAX)
@@ -81,7 +85,7 @@ def count_text(chars: int) -> None:
 
 
 def leave_event_loop() -> None:
-    """Announce work whose duration is unknown. Raises NeedsWorkerThread if the compilation runs on the event loop."""
+    """Raise NeedsWorkerThread if the compilation runs on the event loop. Call this before work of unknown duration."""
     budget = _BUDGET.get()
     if budget is not None and budget.is_inline:
         raise NeedsWorkerThread

@@ -1,8 +1,8 @@
-"""Arrow's compute functions by their names, loaded when the first of them is used.
+"""Exposes Arrow's compute functions, importing them on first use.
 
-``from cratepy.model import compute as pc`` instead of ``import pyarrow.compute as pc``: that module makes a documented Python
-function for each of three hundred kernels, a tenth of a second and 10 MiB that a node without tables has no use for. A name
-that was looked up once is an ordinary attribute of this module afterwards. Any thread may be the first.
+Use this module as ``pc`` instead of ``pyarrow.compute``. That module builds a documented Python function for each of
+three hundred kernels, which takes a tenth of a second and 10 MiB, and a node without tables does not need them. After
+its first lookup, a name is an ordinary attribute of this module. The first lookup may happen on any thread.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any
 
 
 def load() -> None:
-    """Load them now, on a worker thread, so that no statement has to."""
+    """Import Arrow's compute functions now. Call this on a worker thread, so that no statement waits for the import."""
     import pyarrow.compute
 
     assert pyarrow.compute.call_function

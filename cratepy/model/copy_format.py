@@ -1,4 +1,4 @@
-"""How rows look that a client sends or gets by COPY … FROM STDIN and TO STDOUT, as PostgreSQL's options say it."""
+"""Defines the row format of COPY … FROM STDIN and COPY … TO STDOUT, following PostgreSQL's options."""
 
 from __future__ import annotations
 
@@ -6,21 +6,25 @@ import msgspec
 
 
 class CopyFormat(msgspec.Struct, frozen=True, kw_only=True):
-    """``name`` is ``text``, ``csv`` or ``binary``; the rest is for the first two. ``*`` in a list of columns stands for all."""
+    """The format options of a COPY statement.
+
+    ``name`` is ``text``, ``csv`` or ``binary``; the other fields apply only to the first two. In a list of columns,
+    ``*`` means all columns.
+    """
 
     name: str = "text"
     delimiter: str = "\t"
     null: str = "\\N"
-    #: The first line names the columns; ``checks_header``: it has to name those of the statement.
+    #: The first line holds column names. With ``checks_header`` they must match the statement's columns.
     has_header: bool = False
     checks_header: bool = False
     quote: str = '"'
     escape: str = '"'
     #: Python's name of the encoding.
     encoding: str = "utf-8"
-    #: Columns whose values are always quoted, never taken for NULL, or taken for NULL although they are quoted.
+    #: Columns whose values are always quoted, are never read as NULL, or are read as NULL even when quoted.
     force_quote: tuple[str, ...] = ()
     force_not_null: tuple[str, ...] = ()
     force_null: tuple[str, ...] = ()
-    #: Rows that are refused are left out.
+    #: Invalid rows are skipped.
     skips_errors: bool = False

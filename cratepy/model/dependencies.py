@@ -21,7 +21,7 @@ from cratepy.model.types import DataType, type_oid
 
 
 def find_dependents(state: ClusterState, used: CatalogObject) -> Iterator[tuple[RelationName, str]]:
-    """Yields the name of each table or object that uses the given object, with a description for error messages."""
+    """Yield the name of each table or object that uses the given object, with a description for error messages."""
 
     def is_in(outer: DataType) -> bool:
         return isinstance(used, UserType) and type_oid(used.type) in map(type_oid, user_types_in(outer))
@@ -40,13 +40,14 @@ def find_dependents(state: ClusterState, used: CatalogObject) -> Iterator[tuple[
 
 
 def find_tables_with_default(state: ClusterState, sequences: Iterable[SequenceDefinition]) -> list[TableDefinition]:
-    """Returns the tables and partitions in which the default of a column takes numbers from one of the sequences."""
+    """Return the tables and partitions in which a column default takes values from one of the sequences."""
     defaults = {sequence.default_sql for sequence in sequences}
     tables = (table.definition for table in state.tables.values())
     return [table for table in tables if any(column.default_sql in defaults for column in table.columns)]
 
 
 def _list_expressions(table: TableDefinition) -> Iterator[tuple[str, str]]:
+    """Yield a description and the SQL text of each default, generated column and check of a table."""
     yield from ((f"column '{c.name}'", c.generated_sql or c.default_sql or "") for c in table.columns)
     yield from ((f"column '{part.path}'", part.sql) for part in table.part_defaults)
     yield from ((f"constraint '{check.name}'", check.sql) for check in table.checks)

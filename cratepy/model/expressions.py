@@ -1,11 +1,11 @@
-"""Typed expressions: what plans carry, what goes over the wire, what EXPLAIN prints.
+"""Defines typed expressions, which plans contain, nodes exchange and EXPLAIN prints.
 
-The analyzer makes them from sqlglot's tree, with every name resolved, every overload chosen and every implicit cast
-written out, so that whoever evaluates one never guesses. They hold no relations: a subquery is an
-:class:`~cratepy.model.relations.Apply` below the operator that uses its value, so an expression only ever names columns.
+The analyzer builds them from sqlglot's tree with every name resolved, every overload chosen and every implicit cast
+made explicit, so an evaluator has nothing to infer. Expressions contain no relations: a subquery is an
+:class:`~cratepy.model.relations.Apply` below the operator that uses its value, and the expression refers to its column.
 
-A function is named by the canonical name of its declaration in ``functions``; operators are functions, too:
-``op_+ op_- op_* op_/ op_% op_^ op_= op_<> op_< op_<= op_> op_>= op_and op_or op_not op_|| op_like op_ilike op_~ op_~*
+A function is identified by the canonical name of its declaration in ``functions``. Operators are functions too: ``op_+
+op_- op_* op_/ op_% op_^ op_= op_<> op_< op_<= op_> op_>= op_and op_or op_not op_|| op_like op_ilike op_~ op_~*
 op_isnull op_is_distinct_from op_any_= …`` (the list is ``functions.operators``).
 """
 
@@ -24,12 +24,16 @@ class Literal(msgspec.Struct, frozen=True, tag_field="$", tag="lit"):
 
     value: Any
     type: DataType
-    #: A number with more digits than its double precision holds, as it was written: beside a numeric it is that one.
+    #: The original digits of a number that double precision cannot hold exactly. Used when it is combined with a
+    #: numeric.
     written: str | None = None
 
 
 class Column(msgspec.Struct, frozen=True, tag_field="$", tag="col"):
-    """A column of the operator below. ``id`` is unique in the statement; ``name`` is for people."""
+    """A reference to a column of the operator's input.
+
+    ``id`` is unique in the statement; ``name`` is only for display.
+    """
 
     id: int
     name: str
@@ -37,7 +41,7 @@ class Column(msgspec.Struct, frozen=True, tag_field="$", tag="col"):
 
 
 class OuterColumn(msgspec.Struct, frozen=True, tag_field="$", tag="out"):
-    """Inside the right side of an Apply: a column of its left side (or of an Apply further out)."""
+    """A correlated reference, from the right side of an Apply to a column of its left side or of an enclosing Apply."""
 
     id: int
     name: str
@@ -45,21 +49,21 @@ class OuterColumn(msgspec.Struct, frozen=True, tag_field="$", tag="out"):
 
 
 class Parameter(msgspec.Struct, frozen=True, tag_field="$", tag="par"):
-    """A statement parameter, counted from 0. Its value travels with the job, not with the plan."""
+    """A statement parameter, counted from 0. Its value is sent with the job and is not part of the plan."""
 
     index: int
     type: DataType
 
 
 class SubqueryValue(msgspec.Struct, frozen=True, tag_field="$", tag="sub"):
-    """The value of an uncorrelated subquery that ran before; it travels with the job like a parameter."""
+    """The value of an uncorrelated subquery that ran earlier. It is sent with the job, like a parameter."""
 
     slot: int
     type: DataType
 
 
 class Call(msgspec.Struct, frozen=True, tag_field="$", tag="call"):
-    """A scalar function of its arguments. The types of the arguments are those of the chosen signature."""
+    """A call of a scalar function. The arguments have the types of the chosen signature."""
 
     function: str
     arguments: tuple[Expression, ...]
@@ -67,7 +71,10 @@ class Call(msgspec.Struct, frozen=True, tag_field="$", tag="call"):
 
 
 class Cast(msgspec.Struct, frozen=True, tag_field="$", tag="cast"):
-    """A conversion. ``is_try`` gives NULL instead of an error; ``is_implicit`` is not printed in output names."""
+    """A type cast. With ``is_try`` it returns NULL instead of failing.
+
+    An implicit cast does not appear in output names.
+    """
 
     argument: Expression
     type: DataType
@@ -81,7 +88,7 @@ class Branch(msgspec.Struct, frozen=True):
 
 
 class Case(msgspec.Struct, frozen=True, tag_field="$", tag="case"):
-    """Searched CASE; the simple form is rewritten by the analyzer. A missing ELSE is a NULL literal."""
+    """A searched CASE expression; the analyzer rewrites the simple form to this. A missing ELSE is a NULL literal."""
 
     branches: tuple[Branch, ...]
     default: Expression
@@ -89,7 +96,7 @@ class Case(msgspec.Struct, frozen=True, tag_field="$", tag="case"):
 
 
 class InList(msgspec.Struct, frozen=True, tag_field="$", tag="in"):
-    """``operand IN (items)`` in three-valued logic; NOT IN is ``op_not`` of it."""
+    """The predicate ``operand IN (items)``, in three-valued logic. NOT IN is ``op_not`` applied to it."""
 
     operand: Expression
     items: tuple[Expression, ...]
@@ -97,7 +104,7 @@ class InList(msgspec.Struct, frozen=True, tag_field="$", tag="in"):
 
 
 class SortKey(msgspec.Struct, frozen=True):
-    """An ORDER BY item. NULLs sort as larger than anything unless said otherwise (PostgreSQL's rule)."""
+    """An ORDER BY item. By default NULLs sort as larger than any value, as in PostgreSQL."""
 
     expression: Expression
     is_descending: bool = False
@@ -105,7 +112,10 @@ class SortKey(msgspec.Struct, frozen=True):
 
 
 class Aggregate(msgspec.Struct, frozen=True, tag_field="$", tag="agg"):
-    """An aggregate function; only inside :class:`~cratepy.model.relations.Aggregation`. ``count(*)`` has no arguments."""
+    """A call of an aggregate function, valid only in :class:`~cratepy.model.relations.Aggregation`.
+
+    ``count(*)`` has no arguments.
+    """
 
     function: str
     arguments: tuple[Expression, ...]
@@ -116,14 +126,17 @@ class Aggregate(msgspec.Struct, frozen=True, tag_field="$", tag="agg"):
 
 
 class FrameBound(msgspec.Struct, frozen=True):
-    """``kind``: unbounded_preceding, preceding, current_row, following, unbounded_following."""
+    """One end of a window frame.
+
+    ``kind`` is unbounded_preceding, preceding, current_row, following or unbounded_following.
+    """
 
     kind: str
     offset: Expression | None = None
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """``unit`` is rows, range or groups."""
+    """The frame of a window function. ``unit`` is rows, range or groups."""
 
     unit: str
     start: FrameBound
@@ -131,7 +144,7 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 class Window(msgspec.Struct, frozen=True, tag_field="$", tag="win"):
-    """A window function; only inside :class:`~cratepy.model.relations.WindowCalculation`."""
+    """A call of a window function, valid only in :class:`~cratepy.model.relations.WindowCalculation`."""
 
     function: str
     arguments: tuple[Expression, ...]
@@ -152,7 +165,7 @@ FALSE = Literal(False, BOOLEAN)
 
 #: ``_bind(operand, …, body)`` computes each operand once and has the value of the body.
 BIND: Final = "_bind"
-#: ``_operand(n)`` is the value of the n-th operand of the innermost ``_bind`` in whose body it stands.
+#: ``_operand(n)`` is the value of the n-th operand of the innermost ``_bind`` whose body contains it.
 BOUND_OPERAND: Final = "_operand"
 
 
@@ -163,7 +176,10 @@ def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expr
 
 
 def operands(expression: Expression, function: str) -> list[Expression]:
-    """The operands of a chain of one operator, in order; without recursion, because chains are as long as clients write them."""
+    """Flatten nested calls of one operator, such as ``a AND b AND c``, and return the operands in order.
+
+    This does not recurse, because clients can write arbitrarily long chains.
+    """
     found: list[Expression] = []
     waiting = [expression]
     while waiting:
@@ -176,10 +192,10 @@ def operands(expression: Expression, function: str) -> list[Expression]:
 
 
 def conjuncts(predicate: Expression | None) -> list[Expression]:
-    """The predicates joined by AND, in order; none for a missing or TRUE predicate."""
+    """Split a predicate at AND and return the terms in order. None and TRUE give an empty list."""
     return [] if predicate is None else [part for part in operands(predicate, "op_and") if part != TRUE]
 
 
 def disjuncts(predicate: Expression) -> list[Expression]:
-    """The predicates joined by OR, in order."""
+    """Split a predicate at OR and return the terms in order."""
     return operands(predicate, "op_or")

@@ -1,4 +1,4 @@
-"""Where rows come from that the cluster does not keep: files, and other databases."""
+"""Describes sources of rows outside the cluster: files and foreign databases."""
 
 from __future__ import annotations
 
@@ -14,67 +14,75 @@ from cratepy.model.expressions import Expression
 from cratepy.model.schema import SettingValue
 from cratepy.model.types import DataType, Field
 
-#: Options of statements that say how a bucket is reached.
+#: The statement options that specify how to connect to an object storage bucket.
 BUCKET_OPTIONS: Final = ("protocol", "endpoint", "region", "access_key", "secret_key", "key", "sas_token")
 
 
 class FileCall(msgspec.Struct, frozen=True, kw_only=True):
-    """``read_csv(…)`` or one of its kin, as it was written."""
+    """A call of ``read_csv(…)`` or a similar table function, as written in the statement."""
 
     uris: tuple[str, ...]
     options: tuple[tuple[str, SettingValue], ...]
-    #: Types that are given, by the names that the columns have in SQL.
+    #: Explicitly declared types, by SQL column name.
     types: tuple[Field, ...] = ()
-    #: Types that an earlier file has shown, as those of a table that an upload made. They never change a value.
+    #: Types inferred from an earlier file, such as those of a table that an upload created. They never alter a value.
     guessed_types: tuple[Field, ...] = ()
-    #: Rows by which the other types are inferred; None is all.
+    #: The number of rows from which the other types are inferred. None means all.
     sample_rows: int | None = None
     normalizes_names: bool = False
 
 
 class FileColumn(msgspec.Struct, frozen=True):
+    """A column of a file-backed table, with its type and how to read it."""
+
     name: str
-    #: Its name in the file.
+    #: The column's name in the file.
     source: str
     type: DataType
-    #: Whether its type was inferred, so that a value which the type would change is refused.
+    #: True if the type was inferred. A value that conversion to the type would alter is then rejected.
     is_guessed: bool = False
-    #: Whether inference has seen every value fit the type, so that the values need no second check.
+    #: True if inference checked every value against the type, so the values need no second check.
     is_verified: bool = False
-    #: Whether its text takes strings only. Otherwise a text takes any value, as JSON spells it.
+    #: True if a text column accepts only strings. Otherwise it accepts any value, as its JSON text.
     takes_strings_only: bool = False
-    #: These options of its own, if its values have shown them and the statement has not named them.
+    #: Per-column options that were inferred from the values because the statement does not set them.
     decimal_separator: str | None = None
     date_order: str | None = None
-    #: Where its values come from: the contents of the files, their partition folders, or their names.
+    #: The source of the values: the file contents, the partition folders, or the file names.
     origin: Literal["content", "folder", "name"] = "content"
-    #: Whether ``*`` leaves it out.
+    #: True if ``*`` omits the column.
     is_hidden: bool = False
 
 
 class FileTable(msgspec.Struct, frozen=True, kw_only=True, tag_field="$", tag="files"):
-    """What a look at the files has shown: all their columns, and the options that read them."""
+    """The result of inspecting a set of files: all their columns, and the options for reading them."""
 
     uris: tuple[str, ...]
     options: dict[str, SettingValue]
     columns: tuple[FileColumn, ...]
-    #: What stands for NULL in columns that are no texts.
+    #: The strings that mean NULL in columns that are not text.
     missing_words: tuple[str, ...] = ()
     notices: tuple[str, ...] = ()
-    #: If all were looked at.
+    #: The number of rows, if all were inspected.
     rows: int | None = None
-    #: Columns whose type is not that of all the files, so that their statistics do not hold.
+    #: Columns whose type differs from that in some file, so that the files' statistics do not apply.
     converted: tuple[str, ...] = ()
 
 
 class FilesWanted(UnsupportedFeature):
-    """The compiler reads no files. A session looks at these, and compiles the statement again."""
+    """Raised by the compiler, which reads no files, when it needs the schema of the files in ``call``.
+
+    The session inspects the files and compiles the statement again.
+    """
 
     call: FileCall
 
 
 class ForeignQuery(msgspec.Struct, frozen=True, kw_only=True, tag_field="$", tag="foreign"):
-    """A table of another database, read with the mapping of ``user``. The planner writes ``sql``; ``$1`` is the first of ``parameters``."""
+    """A query of a table in another database, run with the user mapping of ``user``.
+
+    The planner fills in ``sql``, in which ``$1`` is the first of ``parameters``.
+    """
 
     server: str
     user: str
@@ -84,13 +92,13 @@ class ForeignQuery(msgspec.Struct, frozen=True, kw_only=True, tag_field="$", tag
     parameters: tuple[Expression, ...] = ()
     #: The columns that ``sql`` names, with their declared types.
     columns: tuple[Field, ...] = ()
-    #: The names of those that it computes with, and of those whose values it compares with each other.
+    #: The names of the columns that ``sql`` computes with, and of those whose values it compares with each other.
     compared: tuple[str, ...] = ()
     keys: tuple[str, ...] = ()
 
 
 def connection_options(options: Mapping[str, str]) -> dict[str, str]:
-    """The options of a server, with its ``url`` taken apart. Raises SQLParseError."""
+    """Return a foreign server's options with its ``url`` expanded into host, port and so on. Raises SQLParseError."""
     try:
         parts = urlsplit(options.get("url", "postgresql:").removeprefix("jdbc:"))
         named = {

@@ -1,7 +1,7 @@
-"""Tells which types of a table were guessed from values, and which of them may still be widened.
+"""Determines which types of a table were guessed from values, and which of them may still be widened.
 
-A column, or a key of an object at any depth, is named by the column's definition and its ``Keys``. Arrays do not
-count in a path: the keys of an array of objects are those of its elements. Decision 0037.
+A column, or an object key at any depth, is identified by the column's definition and a path of ``Keys``. Arrays add
+nothing to a path: the keys of an array of objects are those of its elements. See decision 0037.
 """
 
 from __future__ import annotations
@@ -18,12 +18,13 @@ replace = msgspec.structs.replace
 
 
 def is_guessed_at(column: ColumnDefinition, keys: Keys) -> bool:
-    """Tell whether the type of the column (no keys), or of the key at this path, was guessed."""
+    """Return True if the type of the key at this path, or of the column itself for an empty path, was guessed."""
     return keys in column.guessed_keys if keys else column.is_guessed
 
 
 def takes_raw_values(column: ColumnDefinition | None) -> bool:
-    """Tell whether values must reach the column without a cast: it is new, has no type yet, or has a guessed one.
+    """Return True if values must reach the column without a cast, because it is new, has no type yet, or has a guessed
+    one.
 
     An object column is cast to its :func:`declared_type` instead.
     """
@@ -41,6 +42,7 @@ def declared_type(column: ColumnDefinition, data_type: DataType, keys: Keys = ()
 
 
 def _without_keys(data_type: DataType, keys: Keys, guessed: set[Keys]) -> DataType:
+    """Return the type at path ``keys`` without the object fields whose paths are in ``guessed``."""
     if data_type.element is not None:
         return array_of(_without_keys(data_type.element, keys, guessed))
     fields = (
@@ -52,7 +54,7 @@ def _without_keys(data_type: DataType, keys: Keys, guessed: set[Keys]) -> DataTy
 
 
 def types_by_keys(data_type: DataType, keys: Keys = ()) -> Iterator[tuple[Keys, DataType]]:
-    """Yield the type itself, and then the type of each of its keys at any depth."""
+    """Yield (path, type) for the type itself, and then for each of its object keys at any depth."""
     yield keys, data_type
     for field in innermost(data_type).fields:
         yield from types_by_keys(field.type, (*keys, field.name))
@@ -64,12 +66,14 @@ def as_guessed(column: ColumnDefinition) -> ColumnDefinition:
 
 
 def widen(data_type: DataType) -> DataType:
-    """Return double precision for an integer type, and the array of it for an array of any depth."""
+    """Return the type that a guessed integer type widens to: double precision, inside the same number
+    of array levels.
+    """
     return DOUBLE if data_type.element is None else array_of(widen(data_type.element))
 
 
 def is_widening(before: DataType, after: DataType) -> bool:
-    """Tell whether ``after`` is what the integer type, or array of integers, ``before`` is widened to."""
+    """Return True if ``before`` is an integer type, or an array of one, and widening it gives ``after``."""
     return innermost(before).is_integer and after == widen(before)
 
 
@@ -85,7 +89,8 @@ def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition
     """Return why a guessed integer cannot become double precision, as a clause of a message; None if it can."""
     if keys in column.large_integers:
         return "it has held an integer that is too large for double precision"
-    # The same text would compute something else with a double: 7 / 2 is 3, and a time is read as seconds.
+    # The same SQL would give another result with a double: 7 / 2 is 3 for integers, and a time would be read as
+    # seconds.
     expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
     expressions += [(f"generated column {other.name}", other.generated_sql or "") for other in definition.columns]
     for owner, sql in expressions:
@@ -95,6 +100,6 @@ def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition
 
 
 def may_name(sql: str, name: str) -> bool:
-    """Tell whether a column's name occurs as a word in a stored expression. The answer errs towards True."""
+    """Return True if a column's name occurs as a word in a stored SQL expression. False positives are possible."""
     quoted = re.escape(name.replace('"', '""'))
     return re.search(rf"(?<!\w){quoted}(?!\w)", sql, re.IGNORECASE) is not None

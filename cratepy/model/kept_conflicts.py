@@ -1,4 +1,4 @@
-"""Tells whether a table keeps the values that do not fit the types of its objects' keys. Decision 0038."""
+"""Determines whether a table keeps values that conflict with the types of its object keys. See decision 0038."""
 
 from __future__ import annotations
 
@@ -11,12 +11,17 @@ KEEP_CONFLICTS: Final = "mapping.keep_conflicts"
 
 
 def keeps_conflicts(definition: TableDefinition) -> bool:
-    """Tell whether a write keeps such a value in the object instead of refusing its row."""
+    """Return True if a value that does not fit its object key's type is kept in the object instead of
+    failing the row.
+    """
     return definition.settings.get(KEEP_CONFLICTS) is True
 
 
 def may_hold_conflicts(definition: TableDefinition) -> bool:
-    """Tell whether stored rows may have such values. A table never loses the setting: RESET makes it false."""
+    """Return True if stored rows may have values that do not fit the types of their object keys.
+
+    That is so if the table has ever had the setting. It is never removed: RESET sets it to false.
+    """
     return KEEP_CONFLICTS in definition.settings
 
 

@@ -1,8 +1,8 @@
-"""Replaces passwords, keys and tokens in a statement before its text or its error is kept, shown or logged.
+"""Masks passwords, keys and tokens in a statement before its text or its error is stored, displayed or logged.
 
-The text is read as tokens, so a secret is found whatever its quotes, comments and spacing are, and an expression that
-computes one is masked whole. The text need not be valid SQL: mistyped statements are logged too. That is why this
-module has a tokenizer of its own, which accepts everything.
+The text is tokenized, so a secret is found regardless of quotes, comments and spacing, and an expression that computes
+one is masked as a whole. The text need not be valid SQL, because mistyped statements are logged too. For that reason
+this module has its own tokenizer, which accepts any input.
 """
 
 from __future__ import annotations
@@ -28,22 +28,22 @@ _TOKEN: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _NAMES: Final = r"pass|pas+(?:w|phrase)\w{0,9}|pwd|secret\w{0,9}|token|key|key_id|credentials?|identified"
-#: The end of the name of an option whose value is secret.
+#: Matches the end of the name of an option whose value is secret.
 _SECRET_NAME: Final = re.compile(rf"(?:{_NAMES})[\s=>]*\Z")
 #: Options that are secret in statements about repositories and subscriptions only.
 _SECRET_OPTIONS: Final = frozenset({"account", "client_id", "client_email", "connection"})
-#: A secret's name in a text that has no reliable tokens.
+#: Matches the name of a secret in text that cannot be tokenized reliably.
 _NAME_IN_TEXT: Final = re.compile(
     rf"""(?:{_NAMES}|connection|account|client_id|client_email)\b(?:["'`]?\s*+(?:=>?|:=?)\s*+|\s*+(?=[eE]?['"$]|/\*|--))""",
     re.IGNORECASE,
 )
-#: In an address or a connection string. A password may contain ``&``, so it takes the rest of the text.
+#: Matches a secret parameter of a URL or connection string. A password may contain ``&``, so it extends to the end.
 _PARAMETER: Final = re.compile(
     r"(?:password|pwd|accountkey)\s*+=\s*+(.+)|[?&;][\w-]{0,30}(?:sig|signature|token|key|keyid|secret|credential)=([^&]+)"
     r"|upload://([\w-]+)",
     re.IGNORECASE | re.DOTALL,
 )
-#: Every text with a secret has one of these.
+#: Every statement with a secret contains one of these substrings.
 _HINTS: Final = (
     *("pass", "pwd", "secret", "token", "key", "credential", "://"),
     *("user", "role", "connection", "repository"),
@@ -71,15 +71,15 @@ class _Token(NamedTuple):
 
 
 def masked(text: str) -> str:
-    """Return a statement or an address without its secrets."""
+    """Return a statement or URL with its secrets masked."""
     return split_secrets(text)[0]
 
 
 def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tuple[str, ...]]:
-    """Return the masked text, and the secrets of the text and of the addresses among its parameters."""
+    """Return the masked statement, and the secrets found in it and in any URLs among its parameters."""
     lowered = text.lower()
     if (first := _DATA_STATEMENT.match(lowered)) and "read_" not in lowered and ";" not in lowered.rstrip("; \n"):
-        # Such statements are frequent and can be long, so they are not tokenized without a reason.
+        # Data statements are frequent and can be long, so they are tokenized only if they may hold a secret.
         if first["rows"] or not any(hint in lowered for hint in _HINTS_IN_DATA):
             return text, ()
     secrets = [
@@ -102,7 +102,10 @@ def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tu
 
 
 def masked_error(message: str, secrets: Sequence[str]) -> str:
-    """Return an error's message without any word of its statement's secrets: errors quote, cut and unescape them."""
+    """Return an error message in which every word of the statement's secrets is masked.
+
+    Single words are masked because errors may quote, truncate or unescape a secret.
+    """
     if not secrets:
         return message
     joined = " ".join(secrets).lower()
@@ -119,6 +122,7 @@ def masked_error(message: str, secrets: Sequence[str]) -> str:
 
 
 def _in_statements(text: str) -> Iterator[_Span]:
+    """Yield (start, end, mask) for each secret in SQL text that may hold several statements."""
     statement: list[_Token] = []
     for count, match in enumerate(_TOKEN.finditer(text)):
         kind, (start, end) = str(match.lastgroup), match.span()
@@ -127,7 +131,7 @@ def _in_statements(text: str) -> Iterator[_Span]:
             statement.append(_Token("string", "", start, len(text)))
             break
         if kind == "unclosed":
-            # A quote is missing somewhere before, so no token can be believed.
+            # A quote is missing somewhere earlier, so no token is reliable.
             yield from _in_plain_text(text, 0, len(text))
             statement.append(_Token("string", "", start, end))
         elif kind == "comment":
@@ -142,12 +146,14 @@ def _in_statements(text: str) -> Iterator[_Span]:
 
 
 def _in_plain_text(text: str, start: int, end: int) -> Iterator[_Span]:
+    """Yield (start, end, mask) for the secrets in a range of text that cannot be tokenized."""
     if (name := _NAME_IN_TEXT.search(text, start, end)) and name.end() < end:
         yield name.end(), end, MASK
     yield from _in_address(text, start, end)
 
 
 def _in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
+    """Yield (start, end, mask) for each secret in the tokens of one statement."""
     words = [token.text for token in tokens if token.kind in ("word", "sign")]
     subject = next((word for word in words if word in _OBJECTS_WITH_SECRETS or word in _DATA_WORDS), "")
     is_definition = subject in _OBJECTS_WITH_SECRETS
@@ -171,7 +177,7 @@ def _in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
         is_assigned = following.kind in ("sign", "word") and following.text in _ASSIGNMENTS
         is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)
         if subject in ("user", "role") and depth == 1 and following.text == "=":
-            # An option that users do not have is probably a mistyped password.
+            # An unknown option of a user is probably a mistyped password.
             is_secret = name.text != "jwt" and name.text not in DEFINITIONS
         elif subject in ("user", "role") and depth == 0 and following.kind == "string":
             is_secret = True
@@ -187,7 +193,7 @@ def _in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
 
 
 def _value_end(tokens: list[_Token], first: int) -> int:
-    """Return the index after the expression that begins at ``first``."""
+    """Return the index of the token after the expression that begins at ``first``."""
     depth = 0
     for index in range(first, len(tokens)):
         kind, text = tokens[index][:2]
@@ -203,7 +209,10 @@ def _value_end(tokens: list[_Token], first: int) -> int:
 
 
 def _in_address(text: str, start: int, end: int) -> Iterator[_Span]:
-    """Find the login and the secret parameters. A password may contain any character, so the last ``@`` ends it."""
+    """Yield (start, end, mask) for the credentials and secret parameters of a URL in a range of the text.
+
+    A password may contain any character, so it ends at the last ``@``.
+    """
     login = text.find("://", start, end) + len("://")
     if login >= len("://") and (at := text.rfind("@", login, end)) > login:
         if text.find(":", login, at) < 0 and (slash := text.find("/", login, at)) >= 0:

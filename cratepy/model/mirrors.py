@@ -1,7 +1,7 @@
-"""Mirrors: tables whose shards copy the rows of another table, and go on copying its changes.
+"""Defines the cluster state of mirrors: tables whose shards copy the rows of another table and then follow its changes.
 
-A table gets another number of shards through a mirror that takes its place, and a subscribed table is a mirror of a table in another
-cluster. Here is what the cluster state knows of both; :mod:`cratepy.execution.mirroring` does the work.
+A resize builds a mirror with the new number of shards, which then replaces the table. A subscribed table is a mirror of
+a table in another cluster. :mod:`cratepy.execution.mirroring` does the copying.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ class MirrorSource(msgspec.Struct, frozen=True, gc=False):
     uuid: str
     shards: int
     routing_shards: int
-    #: Empty: it is in this cluster, and is being resized.
+    #: The subscription that the source belongs to. Empty if the source is in this cluster and is being resized.
     subscription: str = ""
 
 
@@ -32,21 +32,26 @@ class HashRange(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return HashRange(routing_shards, shard * width, (shard + 1) * width)
 
     def may_overlap(self, other: HashRange) -> bool:
+        """Return True if a row can be in both ranges. Ranges with different moduli are assumed to overlap."""
         return self.modulus != other.modulus or (self.first < other.end and other.first < self.end)
 
     def covers(self, other: HashRange) -> bool:
+        """Return True if every row of ``other`` is known to be in this range."""
         return self.modulus == other.modulus and self.first <= other.first and other.end <= self.end
 
 
 class LogPoint(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """An operation of a shard. A copy that has it has all those before it, too."""
+    """A position in a shard's history. A shard copy that has this operation also has all earlier ones."""
 
     seq_no: int
     primary_term: int | None
 
 
 class ChangeCursor(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Up to which sequence numbers the rows and the deletes of a shard were read. It is good on every copy that has ``seen``."""
+    """The seq_nos up to which the rows and the deletes of a shard have been read.
+
+    The cursor is valid on every shard copy that has the operation ``seen``.
+    """
 
     rows: int
     deletes: int
@@ -54,28 +59,28 @@ class ChangeCursor(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class MirrorCheckpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """How far a shard of a mirror has come: its next primary goes on from here."""
+    """The progress of one shard of a mirror. A new primary of that shard resumes from here."""
 
     source_uuid: str
-    #: The last operation of the mirror's own shard at that moment.
+    #: The last operation of the mirror's own shard when the checkpoint was taken.
     written: LogPoint
-    #: By shard of the source; one that is missing is read from its beginning.
+    #: The cursor for each source shard. A shard without one is read from the beginning.
     cursors: dict[int, ChangeCursor] = {}
-    #: Own rows up to this sequence number are from before the copy began anew; those left when it is complete are deleted.
+    #: Local rows up to this seq_no predate a restart of the copying. Those that remain when it completes are deleted.
     stale_until: int = -1
-    #: The :attr:`Resize.step` (0 for a subscription) in which it last had all rows of the source; -1: not yet.
+    #: The :attr:`Resize.step` (0 for a subscription) in which the shard last had all rows of the source, or -1.
     caught_up: int = -1
     percent: float = 0.0
-    #: Why it does not get on; ``lacks_space`` if that is a full disk.
+    #: The reason why copying makes no progress. ``lacks_space`` is set if it is a full disk.
     problem: str = ""
     lacks_space: bool = False
 
 
 class Resize(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """A change of the number of shards that runs, or has failed.
+    """A running or failed change of a table's number of shards.
 
-    In even steps the mirror copies while the table is in use. In odd steps the table is sealed: writes and reads by key wait, so that
-    the mirror can get the last changes and take its place.
+    In even steps the mirror copies rows while the table is in use. In odd steps the table is sealed: writes and reads
+    by key wait, so that the mirror can apply the last changes and replace the table.
     """
 
     mirror_uuid: str
@@ -90,7 +95,7 @@ class Resize(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=
 
 
 class FormerIdentity(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What a table or partition was known by before it was resized: statements that began then still name it so."""
+    """The uuid and oid of a table or partition before a resize. Statements that started earlier still use them."""
 
     uuid: str
     oid: int

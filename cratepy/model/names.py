@@ -1,4 +1,4 @@
-"""Names of relations and columns, and the schemas that are always there."""
+"""Defines, validates and quotes the names of relations and columns, and lists the built-in schemas."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from cratepy.limits import IDENTIFIER_BYTES_MAX
 
 DEFAULT_SCHEMA: Final = "doc"
 SYSTEM_SCHEMAS: Final = frozenset({"sys", "information_schema", "pg_catalog", "blob"})
-#: ``SHOW search_path``; the implicit schema in front is pg_catalog, as in PostgreSQL.
+#: The default of ``SHOW search_path``. As in PostgreSQL, pg_catalog implicitly comes first.
 DEFAULT_SEARCH_PATH: Final = ("pg_catalog", "doc")
 CATALOG_NAME: Final = "crate"
-#: The user who may do everything.
+#: The user who has all privileges.
 SUPERUSER: Final = "crate"
 
 
 class RelationName(msgspec.Struct, frozen=True, gc=False, order=True):
-    """A schema and a name in it. Case matters; folding happened in the parser."""
+    """A schema-qualified name. It is case-sensitive; the parser has already folded unquoted identifiers."""
 
     schema: str
     name: str
@@ -37,7 +37,7 @@ BLOB_SCHEMA: Final = "blob"
 
 
 def check_relation_name(name: RelationName) -> None:
-    """Whether a relation of that name may be made. Raises InvalidRelationName, SQLParseError."""
+    """Raise InvalidRelationName or SQLParseError if no relation may be created with this name."""
     if name.schema in SYSTEM_SCHEMAS:
         raise SQLParseError(f"Cannot create relation in read-only schema: {name.schema}")
     for part in (name.schema, name.name):
@@ -57,7 +57,7 @@ def check_relation_name(name: RelationName) -> None:
 
 
 def check_column_name(name: str) -> None:
-    """Whether a column may have this name, system columns aside. Raises InvalidColumnName."""
+    """Raise InvalidColumnName if a column may not have this name. Clashes with system columns are not checked here."""
     if "." in name:
         raise InvalidColumnName(f'"{name}" contains a dot')
     if _SUBSCRIPT.search(name):
@@ -83,12 +83,12 @@ def _check_length(name: str) -> None:
 
 
 def quote_identifier(name: str) -> str:
-    """The name as SQL text, quoted only if it has to be."""
+    """Return an identifier as SQL text, quoted only if its characters require it."""
     if name.isascii() and name.replace("_", "a").isalnum() and name == name.lower() and not name[0].isdigit():
         return name
     return quoted_name(name)
 
 
 def quoted_name(*parts: str) -> str:
-    """A name as text of a statement, whatever is in it: ``"doc"."select"``."""
+    """Return a qualified name as SQL text with every component quoted, such as ``"doc"."select"``."""
     return ".".join('"' + part.replace('"', '""') + '"' for part in parts)

@@ -1,8 +1,8 @@
-"""Object ids of the PostgreSQL catalog: schemas, relations, indexes, roles.
+"""Computes the object ids (oids) that the PostgreSQL catalog shows for schemas, relations, indexes and roles.
 
-User tables and views carry their oid in the cluster state. Everything else gets a fixed one here: PostgreSQL's own where
-clients know it by heart (``pg_class`` is 1259), a number below 16,384 for the other system tables, and a hash of the name
-for schemas (they have no identity of their own). Every oid is positive and fits an int4.
+User tables and views have their oid in the cluster state. Everything else gets a fixed oid here: PostgreSQL's own where
+clients hard-code it (``pg_class`` is 1259), a number below 16,384 for the other system tables, and a hash of the name
+for schemas, which have no other identity. Every oid is positive and fits an int4.
 """
 
 from __future__ import annotations
@@ -30,47 +30,47 @@ PG_CATALOG_OIDS: Final = {
     "pg_ts_dict": 3600, "pg_ts_parser": 3601, "pg_ts_template": 3764, "pg_user_mapping": 1418,
 }  # fmt: skip
 SCHEMA_OIDS: Final = {"pg_catalog": 11, "doc": 2200, "information_schema": 13_000, "sys": 13_001, "blob": 13_002}
-#: The superuser, as in PostgreSQL.
+#: The oid of the superuser, as in PostgreSQL.
 SUPERUSER_OID: Final = 10
 DATABASE_OID: Final = 1
 _FIRST_SYSTEM_OID: Final = 14_000
-#: An index's oid is its table's plus this.
+#: The oid of a primary key index is its table's oid plus this offset.
 PRIMARY_KEY_INDEX_OFFSET: Final = 1_000_000_000
 
 
 def constraint_oid(table_oid: int, name: str) -> int:
-    """The oid of a constraint: it has no identity of its own but its table and name."""
+    """Return the oid of a constraint, which is a hash of its table and name."""
     return 0x6000_0000 | (zlib.crc32(f"{table_oid} {name}".encode()) & 0x1FFF_FFFF)
 
 
 def default_oid(table_oid: int, column: int) -> int:
-    """The oid of a column's default (pg_attrdef)."""
+    """Return the oid of a column's default in pg_attrdef."""
     return 0x6000_0000 | (zlib.crc32(f"{table_oid}/{column}".encode()) & 0x1FFF_FFFF)
 
 
 def procedure_oid(name: str) -> int:
-    """The oid of a function: what ``'name'::regproc`` is, and pg_proc shows."""
+    """Return the oid of a function, as given by ``'name'::regproc`` and shown in pg_proc."""
     return zlib.crc32(name.encode()) & 0x7FFF_FFFF
 
 
 def role_oid(name: str) -> int:
-    """The oid of a user or role, the same on every node."""
+    """Return the oid of a user or role. It is the same on every node."""
     return SUPERUSER_OID if name == SUPERUSER else 0x4000_0000 | (zlib.crc32(f"role {name}".encode()) & 0x3FFF_FFFF)
 
 
 def replication_oid(kind: str, name: str) -> int:
-    """The oid of a publication or subscription, the same on every node."""
+    """Return the oid of a publication or subscription. It is the same on every node."""
     return 0x4000_0000 | (zlib.crc32(f"{kind} {name}".encode()) & 0x3FFF_FFFF)
 
 
 def schema_oid(name: str) -> int:
-    """The oid of a schema, the same on every node."""
+    """Return the oid of a schema. It is the same on every node."""
     return SCHEMA_OIDS.get(name) or 0x4000_0000 | (zlib.crc32(name.encode()) & 0x3FFF_FFFF)
 
 
 @cache
 def system_relation_oids() -> dict[RelationName, int]:
-    """The oids of all system tables."""
+    """Return the oid of every system table, by name."""
     oids: dict[RelationName, int] = {}
     for position, name in enumerate(sorted(system_tables())):
         known = PG_CATALOG_OIDS.get(name.name) if name.schema == "pg_catalog" else None
@@ -79,7 +79,7 @@ def system_relation_oids() -> dict[RelationName, int]:
 
 
 def relation_oid(state: ClusterState, name: RelationName) -> int | None:
-    """The oid of a table, view or system table; None if there is none of that name."""
+    """Return the oid of the table, view, foreign table or system table with this name, or None if there is none."""
     system = system_relation_oids().get(name)
     if system is not None:
         return system

@@ -1,11 +1,11 @@
-"""Numbers of any length as texts whose order, byte by byte, is the order of the numbers.
+"""Encodes decimal numbers of any length as strings whose byte order is the numeric order.
 
-In and out: canonical decimal text (``"-12.5"``) and its ordered form. The engine compares, sorts, groups and joins the
-ordered form as it does any text. It begins with three characters for the sign and the power of ten of the first digit,
-then come the digits without trailing zeros. Of a negative number both are turned round, and a character above all digits
-ends it, so that ``-1.25`` is before ``-1.2``::
+The engine compares, sorts, groups and joins the encoded form like any other string. It starts with a three-character
+header for the sign and the power of ten of the first digit, followed by the digits without trailing zeros. For a
+negative number, header and digits are complemented, and a character greater than all digits is appended, so that
+``-1.25`` sorts before ``-1.2``::
 
-    12.5  →  head(1) "125"      -12.5  →  head(1, negative) "874~"      0  →  head of zero
+    12.5  →  header(1) "125"      -12.5  →  header(1, negative) "874~"      0  →  header of zero
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from typing import Final
 
 from cratepy.errors import NumericOverflow
 
-#: Digits before and after the point, as in PostgreSQL.
+#: The maximum numbers of digits before and after the decimal point, as in PostgreSQL.
 WHOLE_DIGITS_MAX: Final = 131_072
 FRACTION_DIGITS_MAX: Final = 16_383
 
 _BASE: Final = 70
 _FIRST: Final = ord("0")
-#: The head of zero: in the middle, with room for every power of ten on both sides.
+#: The header value of zero. It is in the middle of the range, so that every power of ten fits on both sides.
 _ZERO: Final = WHOLE_DIGITS_MAX + FRACTION_DIGITS_MAX + 1
 _END: Final = "~"
 _TURNED: Final = str.maketrans("0123456789", "9876543210")
 
 
 def ordered(text: str) -> str:
-    """The ordered form of a decimal text. Raises NumericOverflow."""
+    """Encode a decimal string as a string that sorts in numeric order. Raises NumericOverflow."""
     is_negative = text[0] == "-"
     whole, _, fraction = text[is_negative:].partition(".")
     whole = whole.lstrip("0")
@@ -49,7 +49,7 @@ def ordered(text: str) -> str:
 
 
 def plain(text: str) -> str:
-    """The canonical decimal text of an ordered form."""
+    """Decode the sortable encoding of a number to its canonical decimal string."""
     place = _place(text[:3])
     if place == 0:
         return "0"
@@ -65,6 +65,7 @@ def plain(text: str) -> str:
 
 
 def _without_exponent(text: str) -> str:
+    """Rewrite a number in scientific notation as a plain decimal string. Raises NumericOverflow."""
     number = decimal.Decimal(text)
     if not number.is_finite() or abs(number.adjusted()) > WHOLE_DIGITS_MAX:
         raise out_of_range()
@@ -72,6 +73,7 @@ def _without_exponent(text: str) -> str:
 
 
 def out_of_range() -> NumericOverflow:
+    """Return the error for a number with more digits than ``numeric`` allows."""
     return NumericOverflow(
         f"value overflows numeric format: more than {WHOLE_DIGITS_MAX} digits before the decimal point "
         f"or {FRACTION_DIGITS_MAX} after it"
@@ -80,6 +82,7 @@ def out_of_range() -> NumericOverflow:
 
 @functools.lru_cache(maxsize=512)
 def _head(place: int) -> str:
+    """Encode a signed, biased exponent as the three-character header."""
     high, low = divmod(_ZERO + place, _BASE)
     high, middle = divmod(high, _BASE)
     return chr(_FIRST + high) + chr(_FIRST + middle) + chr(_FIRST + low)
@@ -87,5 +90,6 @@ def _head(place: int) -> str:
 
 @functools.lru_cache(maxsize=512)
 def _place(head: str) -> int:
+    """Decode a three-character header to its signed, biased exponent."""
     high, middle, low = (ord(character) - _FIRST for character in head)
     return (high * _BASE + middle) * _BASE + low - _ZERO

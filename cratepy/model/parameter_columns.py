@@ -1,8 +1,7 @@
-"""The rows of parameters of a bulk request, as the columns that they came in.
+"""Holds the parameter rows of a bulk request in columnar form.
 
-In: per parameter the values of all rows. Out: a sequence of rows for whoever wants rows, and the columns for whoever writes
-columns. A module of its own because the sessions make what the writes take, and both would turn a thousand rows around otherwise,
-each of them twice.
+Callers can use them as a sequence of rows or access the columns directly. Sessions produce the parameters and the write
+path consumes them; without this shared type, each would transpose a thousand rows twice.
 """
 
 from __future__ import annotations
@@ -13,12 +12,12 @@ from typing import Any, TypeAlias, overload
 import numpy as np
 import pyarrow as pa
 
-#: SQL values, or an array that stands for them: of numbers (int64, float64, bool: none of them NULL), or of texts.
+#: The values of one parameter: SQL values, a NumPy array (int64, float64 or bool, without NULLs) or Arrow strings.
 ParameterColumn: TypeAlias = Sequence[Any] | np.ndarray | pa.StringArray
 
 
 class ParameterColumns(Sequence[tuple[Any, ...]]):
-    """``count`` rows; immutable."""
+    """An immutable sequence of ``count`` parameter rows that is stored by column. Row tuples are built on first use."""
 
     __slots__ = ("_count", "_rows", "columns")
 
@@ -50,14 +49,17 @@ class ParameterColumns(Sequence[tuple[Any, ...]]):
 
 
 def columns_of_rows(rows: Sequence[Sequence[Any]]) -> list[ParameterColumn]:
-    """The columns of rows of parameters, as many as the shortest row has."""
+    """Transpose parameter rows into columns. The shortest row determines the number of columns."""
     if isinstance(rows, ParameterColumns):
         return list(rows.columns)
     return [[row[i] for row in rows] for i in range(min(map(len, rows)))]
 
 
 def joined_columns(parts: Sequence[ParameterColumn]) -> ParameterColumn:
-    """Pieces of one column one after the other: numbers if some are and the others have no NULL."""
+    """Concatenate the chunks of one parameter column.
+
+    The result is a NumPy array if some chunks are, all of one dtype, and the others have no NULL.
+    """
     if len(parts) == 1:
         return parts[0]
     dtypes = {part.dtype for part in parts if isinstance(part, np.ndarray)}
@@ -65,13 +67,13 @@ def joined_columns(parts: Sequence[ParameterColumn]) -> ParameterColumn:
         (dtype,) = dtypes
         return np.concatenate([np.asarray(part, dtype=dtype) for part in parts])
     if any(isinstance(part, pa.StringArray) for part in parts):
-        # The others are texts and NULLs as well.
+        # The other chunks hold only strings and NULLs too.
         return pa.concat_arrays([part if isinstance(part, pa.Array) else pa.array(part, pa.string()) for part in parts])
     return [value for part in parts for value in values_of_column(part)]
 
 
 def values_of_column(column: ParameterColumn) -> Sequence[Any]:
-    """The SQL values of a column."""
+    """Return a parameter column as a sequence of SQL values."""
     if isinstance(column, pa.Array):
         values: list[Any] = column.to_pylist()
         return values

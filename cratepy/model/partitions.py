@@ -1,11 +1,11 @@
-"""Partitioned tables: which partitions there are, what each is called, and where its shards are.
+"""Looks up the partitions of a table, their definitions and identifiers, and the shards that rows belong to.
 
-In: the cluster state, in which a partition is an entry beside its table. Out: the partitions of a table by their values; the
-definition by which a partition's rows are stored; and **shard places**: numbers that name a shard of any partition, so that whoever
-sends rows to shards need not know of partitions. A place is the shard's number, and above its lowest bits the oid of the partition;
-oids are never used again, so a place never means another partition than the one it was made for.
+In the cluster state, each partition has its own entry next to its table's. This module also defines **shard keys**:
+integers that identify a shard of any partition, so that code which routes rows need not know about partitions. The low
+bits of a shard key are the shard number, and the high bits are the partition's oid. Oids are never reused, so a shard
+key always refers to the same partition.
 
-What is worked out here is kept for the newest states and costs what has changed.
+Results are cached for the most recent cluster states, and are recomputed only for tables that changed.
 """
 
 from __future__ import annotations
@@ -32,15 +32,16 @@ from cratepy.records import dataclass
 replace = msgspec.structs.replace
 
 _SINGLE: Final = struct.Struct("<f")
-#: The values of the PARTITIONED BY columns as key texts.
+#: The values of the PARTITIONED BY columns, as key strings.
 PartitionValues = tuple[str | None, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Partitions:
-    """The partitions of one table: their uuids by values and by oid, in the order in which they were made.
+    """The uuids of one table's partitions, indexed by partition values and by oid, in order of creation.
 
-    ``entries`` are the SQL values of each and its uuid, once somebody has asked for them (:mod:`cratepy.functions.partition_filters`).
+    ``entries`` caches the SQL values and the uuid of each partition. :mod:`cratepy.functions.partition_filters` fills
+    it on first use.
     """
 
     by_values: Mapping[PartitionValues, str]
@@ -51,25 +52,27 @@ class Partitions:
 NO_PARTITIONS: Final = Partitions({}, {})
 
 _Tables = Mapping[str, TableState]
-#: The tables of the states seen last, with the partitions of each partitioned table.
+#: The table maps of the most recently seen states, each with the partitions of every partitioned table.
 _LAST: Final[list[tuple[_Tables, dict[str, Partitions]]]] = []
-#: The accepted and the visible state take turns, and readers may be one behind.
+#: The number of cached states. Calls alternate between the accepted and the visible state, and readers may lag by one.
 _KEPT: Final = 3
 
 
 def partitions_of(state: ClusterState, table_uuid: str) -> Partitions:
-    """The partitions of a table; none of one that is not partitioned."""
+    """Return the partitions of a table. The result is empty if the table is not partitioned."""
     return _all_partitions(state.tables).get(table_uuid, NO_PARTITIONS)
 
 
 def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
+    """Return the partitions of every partitioned table by table uuid, reusing the results for recent states."""
     last = tuple(_LAST)
     for known, found in last:
         if known is tables:
             return found
     known, found = last[0] if last else ({}, {})
     gone, new = known.keys() - tables.keys(), tables.keys() - known.keys()
-    # A resized partition gets the uuid of its mirror, which is not new; but its former one is gone then.
+    # A resized partition takes its mirror's uuid, which is not new; the change is detected because its old uuid is
+    # gone.
     changed = {part.table_uuid for uuid in gone if (part := known[uuid].definition.partition) is not None}
     changed |= {part.table_uuid for uuid in new if (part := tables[uuid].definition.partition) is not None}
     if changed:
@@ -80,6 +83,7 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
 
 
 def _gathered(tables: _Tables, of: set[str]) -> dict[str, Partitions]:
+    """Build the partition index of each table whose uuid is in ``table_uuids``."""
     by_values: dict[str, dict[PartitionValues, str]] = {}
     by_oid: dict[str, dict[int, str]] = {}
     for uuid, table in tables.items():
@@ -92,7 +96,7 @@ def _gathered(tables: _Tables, of: set[str]) -> dict[str, Partitions]:
 
 
 def tables_with_shards(state: ClusterState, table_uuid: str) -> Iterable[str]:
-    """The uuids under which a table's shards are: its own, or those of its partitions."""
+    """Return the uuids of the entries that hold a table's shards: its own, or those of its partitions."""
     table = state.tables.get(table_uuid)
     if table is None or not table.definition.partitioned_by:
         return (table_uuid,)
@@ -101,14 +105,16 @@ def tables_with_shards(state: ClusterState, table_uuid: str) -> Iterable[str]:
 
 # --- definitions -----------------------------------------------------------------------------------------------------
 
-#: Per partition the two definitions it was put together from, and the result.
+#: A cache by partition uuid: the table's definition, the partition's definition, and the result of merging them.
 _FULL: Final[OrderedDict[str, tuple[TableDefinition, TableDefinition, TableDefinition]]] = OrderedDict()
 
 
 def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
-    """By what the rows of an entry of the state are stored: of a partition the table's columns with its own shards and settings.
+    """Return the complete definition by which the rows of a table, partition or mirror are stored.
 
-    A hidden mirror has the columns of its source in the same way. The version rises with every change of either. The same object as long as neither has changed.
+    A partition combines its table's columns with its own shards and settings. A hidden mirror takes the columns of its
+    source in the same way. The version rises whenever either definition changes; until then, the same object is
+    returned.
     """
     own = table.definition
     if own.mirror_of is not None and own.is_hidden:
@@ -119,7 +125,10 @@ def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
 
 
 def put_together(table: TableDefinition, own: TableDefinition) -> TableDefinition:
-    """:func:`full_definition` of a partition and its table."""
+    """Return a table's definition with the identity, shards and settings of its partition or mirror ``own``.
+
+    It is cached.
+    """
     known = _FULL.get(own.uuid)
     if known is not None and known[0] is table and known[1] is own:
         return known[2]
@@ -144,26 +153,27 @@ def put_together(table: TableDefinition, own: TableDefinition) -> TableDefinitio
     return full
 
 
-# --- places of shards ------------------------------------------------------------------------------------------------
+# --- shard keys ------------------------------------------------------------------------------------------------------
 
 #: A table or partition has at most 1,024 shards.
 _SHARD_BITS: Final = 16
 _SHARD_MASK: Final = (1 << _SHARD_BITS) - 1
 
 
-#: The place of a row whose partition does not exist. No partition has the oid 0.
+#: The shard key of a row whose partition does not exist. No partition has the oid 0.
 NOWHERE: Final = 0
 
 
 def shard_place(oid: int, shard: int) -> int:
-    """The place of a partition's shard."""
+    """Return the shard key for a shard of the partition with this oid."""
     return oid << _SHARD_BITS | shard
 
 
 def locate(state: ClusterState, definition: TableDefinition, place: int) -> tuple[TableDefinition, int]:
-    """The definition and the number of the shard that a place of this table names. Raises PartitionUnknown if it was dropped.
+    """Resolve a shard key of a table to the definition of its table or partition, and the shard number.
 
-    After a resize the definition has a uuid that the state has no more: see :func:`successor`.
+    Raises PartitionUnknown if the partition was dropped. If it was resized, the returned definition has the old uuid,
+    which is no longer in the state: see :func:`find_resize_successor`.
     """
     if not definition.partitioned_by:
         return definition, place
@@ -179,13 +189,19 @@ def locate(state: ClusterState, definition: TableDefinition, place: int) -> tupl
 
 
 def successor(state: ClusterState, uuid: str) -> TableDefinition | None:
-    """The full definition of what a resize has put in the place of this table or partition; None if it is still there, or dropped."""
+    """Return the full definition of the table or partition that replaced this one in a resize.
+
+    Returns None if the uuid is still current, or if the table was dropped.
+    """
     table = None if uuid in state.tables else state.current(uuid)
     return None if table is None else full_definition(state, table)
 
 
 def place_of_id(state: ClusterState, definition: TableDefinition, row_id: str) -> int:
-    """Where a row of a partitioned table with a primary key is: the key holds the partition's values. :data:`NOWHERE`: nowhere."""
+    """Return the shard key for a row id of a partitioned table, whose primary key includes the partition values.
+
+    Returns :data:`NO_SHARD` if the id is malformed or the partition does not exist.
+    """
     try:
         texts = dict(zip(definition.primary_key, texts_of_id(row_id, definition), strict=True))
     except ValueError:
@@ -196,7 +212,9 @@ def place_of_id(state: ClusterState, definition: TableDefinition, row_id: str) -
 
 
 def place_of(state: ClusterState, definition: TableDefinition, values: PartitionValues, routing: str) -> int:
-    """The place of a row with these values and this routing text; :data:`NOWHERE` if there is no such partition."""
+    """Return the shard key for these partition values and routing value, or :data:`NO_SHARD` if there is no such
+    partition.
+    """
     uuid = partitions_of(state, definition.uuid).by_values.get(values)
     if uuid is None:
         return NOWHERE
@@ -205,7 +223,7 @@ def place_of(state: ClusterState, definition: TableDefinition, values: Partition
 
 
 def all_places(state: ClusterState, definition: TableDefinition) -> list[int]:
-    """Every shard of the table."""
+    """Return the shard keys of all shards of a table, across all its partitions."""
     if not definition.partitioned_by:
         return list(range(definition.shards))
     partitions = partitions_of(state, definition.uuid).by_oid
@@ -218,12 +236,12 @@ def all_places(state: ClusterState, definition: TableDefinition) -> list[int]:
 
 
 def partition_columns(definition: TableDefinition) -> tuple[KeyPart, ...]:
-    """The PARTITIONED BY columns, in order."""
+    """Return the PARTITIONED BY columns, in order."""
     return tuple(known_key_part(definition, name) for name in definition.partitioned_by)
 
 
 def partition_ident(values: Sequence[str | None]) -> str:
-    """What the system tables call a partition: its values in lower-case base32hex, as CrateDB writes them."""
+    """Return the identifier of a partition in the system tables: its values in lower-case base32hex, as in CrateDB."""
     data = bytearray(vint(len(values)))
     for value in values:
         if value is None:
@@ -236,16 +254,17 @@ def partition_ident(values: Sequence[str | None]) -> str:
 
 
 def ident_of(definition: TableDefinition) -> str | None:
-    """The ident of a partition; None of a table."""
+    """Return the partition identifier of a definition, or None if it is not a partition."""
     return None if definition.partition is None else partition_ident(definition.partition.values)
 
 
 def no_partition(table: RelationName, values: Sequence[str | None]) -> PartitionUnknown:
+    """Return the error for a partition that does not exist."""
     return PartitionUnknown(f"No partition for table '{table}' with ident '{partition_ident(values)}' exists")
 
 
 def value_of_text(text: str | None, data_type: DataType) -> Any:
-    """The SQL value that has this key text."""
+    """Convert a key string back to the SQL value of the given type."""
     if text is None:
         return None
     if data_type.is_integer or data_type.is_timestamp or data_type.kind == "date":
@@ -263,7 +282,7 @@ def value_of_text(text: str | None, data_type: DataType) -> Any:
 
 
 def typed_values(table: TableDefinition, own: TableDefinition) -> Iterator[tuple[str, Any]]:
-    """Column name and SQL value of a partition."""
+    """Yield the name and SQL value of each partition column, for the partition ``own`` of ``table``."""
     assert own.partition is not None
     for column, text in zip(partition_columns(table), own.partition.values, strict=True):
         yield column.name, value_of_text(text, column.type)

@@ -1,8 +1,9 @@
-"""Passwords as SCRAM-SHA-256 verifiers: enough to check one, and of no use to log in with.
+"""Stores passwords as SCRAM-SHA-256 verifiers, which can check a password but cannot be used to log in.
 
-In: a password. Out: a verifier as PostgreSQL writes it, ``SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey``. The protocol's own
-exchange needs the parts; who is sent the password itself (HTTP) compares. Both cost milliseconds: for a worker thread.
-Source: RFC 5802, RFC 7677; RFC 4013 (SASLprep); PostgreSQL's ``rolpassword``.
+A verifier has PostgreSQL's format, ``SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey``. The SCRAM exchange uses its
+components, while HTTP receives the password itself and compares it. Creating a verifier and checking a password each
+take milliseconds, so run them on a worker thread. Sources: RFC 5802, RFC 7677, RFC 4013 (SASLprep), and PostgreSQL's
+``rolpassword``.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _PROHIBITED: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Verifier:
-    """The parts of a verifier."""
+    """The components of a SCRAM-SHA-256 verifier. ``str()`` gives the stored form."""
 
     salt: bytes
     stored_key: bytes
@@ -52,7 +53,7 @@ class Verifier:
 
 
 def read_verifier(text: str) -> Verifier:
-    """The parts of what :func:`make_verifier` gave."""
+    """Parse the stored string form of a verifier."""
     _, costs, keys = text.split("$")
     iterations, salt = costs.split(":")
     stored, server = keys.split(":")
@@ -60,7 +61,7 @@ def read_verifier(text: str) -> Verifier:
 
 
 def make_verifier(password: str) -> Verifier:
-    """A new verifier. Raises BadRequest for what cannot be a password."""
+    """Create a verifier for a password, with a random salt. Raises BadRequest if the password is empty or too long."""
     if not password:
         raise BadRequest("A password must not be empty")
     if len(password) > limits.PASSWORD_CHARS_MAX:
@@ -69,20 +70,24 @@ def make_verifier(password: str) -> Verifier:
 
 
 def is_password(password: str, verifier: Verifier) -> bool:
-    """Whether it is the password; takes as long for any."""
+    """Return True if the password matches the verifier. The comparison takes constant time."""
     found = _derived(password[: limits.PASSWORD_CHARS_MAX], verifier.salt, verifier.iterations)
     is_right = hmac.compare_digest(found.stored_key, verifier.stored_key)
     return is_right and len(password) <= limits.PASSWORD_CHARS_MAX
 
 
 def _derived(password: str, salt: bytes, iterations: int) -> Verifier:
+    """Derive the SCRAM verifier of a password for the given salt and number of iterations."""
     salted = hashlib.pbkdf2_hmac("sha256", _prepared(password), salt, iterations)
     client_key = hmac.digest(salted, b"Client Key", "sha256")
     return Verifier(salt, hashlib.sha256(client_key).digest(), hmac.digest(salted, b"Server Key", "sha256"), iterations)
 
 
 def _prepared(password: str) -> bytes:
-    """SASLprep: spellings that look alike are one; a password that it does not allow is taken as it is, as PostgreSQL does."""
+    """Normalize a password with SASLprep and encode it as UTF-8, so that equivalent spellings match.
+
+    A password that SASLprep prohibits is used unchanged, as in PostgreSQL.
+    """
     raw = password.encode("utf-8", "surrogatepass")
     if password.isascii():
         return raw

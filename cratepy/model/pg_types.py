@@ -1,7 +1,7 @@
-"""PostgreSQL's types as pg_type shows them: a table of facts, kept as text in ``pg_types.txt`` beside this module.
+"""Loads PostgreSQL's types, as pg_type shows them, from ``pg_types.txt``.
 
-A module of its own because the rows of pg_type, the names of ``regtype`` and ``regproc`` and the wire's text of both have to agree.
-Source: src/include/catalog/pg_type.dat of PostgreSQL 15.
+The rows of pg_type, the names of ``regtype`` and ``regproc`` values, and their text on the wire must agree, so all of
+them come from here. Source: src/include/catalog/pg_type.dat of PostgreSQL 15.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from cratepy.model.oids import procedure_oid
 
-#: The columns of the text, in its order.
+#: The columns of the file, in order.
 _FIELDS: Final = (
     "oid", "typname", "typlen", "typbyval", "typtype", "typcategory", "typelem", "typarray", "typinput", "typoutput",
     "typreceive", "typsend", "typalign", "typstorage", "typdelim", "typisdefined",
@@ -24,7 +24,10 @@ _PROCEDURES: Final = ("typinput", "typoutput", "typreceive", "typsend")
 
 @cache
 def pg_type_facts() -> tuple[dict[str, Any], ...]:
-    """One mapping per type, by the names of pg_type's columns. A procedure is its name, None if there is none."""
+    """Return the rows of pg_type, as dicts by column name.
+
+    A procedure is given by its name, or None if there is none.
+    """
     text = resources.files("cratepy.model").joinpath("pg_types.txt").read_text(encoding="ascii")
     rows: list[dict[str, Any]] = []
     for line in text.splitlines():
@@ -42,16 +45,20 @@ def pg_type_facts() -> tuple[dict[str, Any], ...]:
 
 @cache
 def _procedure_names() -> dict[int, str]:
-    """The functions of types and those that a statement may call, ``procedures.txt``, which ``functions`` declares."""
+    """Return function names by oid, for the types' I/O functions and the callable functions in ``procedures.txt``.
+
+    The latter are those that ``functions`` declares.
+    """
     names = {row[field] for row in pg_type_facts() for field in _PROCEDURES if row[field] is not None}
     names.update(resources.files("cratepy.model").joinpath("procedures.txt").read_text(encoding="ascii").split())
     return {procedure_oid(name): name for name in names}
 
 
 def is_procedure(oid: int) -> bool:
+    """Return True if the oid belongs to a built-in function."""
     return oid in _procedure_names()
 
 
 def procedure_text(oid: int) -> str:
-    """What ``regproc`` prints: the name of a function; other numbers as they are, 0 as ``-``."""
+    """Format a ``regproc`` value: the function's name, the number itself if it is unknown, or ``-`` for 0."""
     return _procedure_names().get(oid) or (str(oid) if oid else "-")

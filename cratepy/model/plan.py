@@ -1,7 +1,8 @@
-"""Plans: what ``sql`` hands to ``execution``, frozen, cacheable, and the same for every value of the parameters.
+"""Defines the plans that ``sql`` passes to ``execution``. They are immutable, cacheable and independent of parameter
+values.
 
-A query's plan is a list of **phases**. A phase is one fragment (a relation tree whose leaves are scans, values or
-exchange inputs) that runs on one or several nodes and sends its rows somewhere::
+A query's plan is a list of **phases**. A phase is one fragment (a tree of operators whose leaves are scans, values or
+exchange inputs) that runs on one or more nodes and sends its rows to another phase or to the client::
 
     phase 0  on n1,n2,n3   Aggregation (partial)        ── hash(origin) ──►  phase 1
                            └ Scan doc.flights
@@ -11,7 +12,7 @@ exchange inputs) that runs on one or several nodes and sends its rows somewhere:
                            └ Sort
                              └ ExchangeInput 1
 
-The last phase runs on the handler, the node the client talks to.
+The last phase runs on the handler node, to which the client is connected.
 """
 
 from __future__ import annotations
@@ -34,15 +35,16 @@ from cratepy.model.types import DataType, Field
 
 
 class Gather(msgspec.Struct, frozen=True, tag_field="$", tag="gather"):
-    """All rows to the one node of the receiving phase."""
+    """An exchange that sends all rows to the single node of the receiving phase."""
 
     phase: int
 
 
 class HashPartition(msgspec.Struct, frozen=True, tag_field="$", tag="hash"):
-    """Each row to the node of the receiving phase chosen by the hash of the key columns; equal keys meet.
+    """An exchange that sends each row to the node chosen by the hash of its key columns, so equal keys go to the same
+    node.
 
-    Keys are ids of output columns. Both sides of a join name keys of the same types in the same order.
+    ``keys`` are ids of output columns. Both sides of a join use keys of the same types in the same order.
     """
 
     phase: int
@@ -50,7 +52,7 @@ class HashPartition(msgspec.Struct, frozen=True, tag_field="$", tag="hash"):
 
 
 class Broadcast(msgspec.Struct, frozen=True, tag_field="$", tag="broadcast"):
-    """All rows to every node of the receiving phase."""
+    """An exchange that sends all rows to every node of the receiving phase."""
 
     phase: int
 
@@ -59,23 +61,26 @@ Output = Gather | HashPartition | Broadcast
 
 
 class ShardSource(msgspec.Struct, frozen=True):
-    """Which shards of which table a phase reads on one node."""
+    """The shards of one table or partition that a phase reads on one node."""
 
     node_id: str
-    #: Of the table, or of the partition that has these shards.
+    #: The uuid of the table or partition that has these shards.
     table_uuid: str
     shards: tuple[int, ...]
-    #: Of a partition: the uuid of its table.
+    #: For a partition, the uuid of its table.
     part_of: str = ""
 
     @property
     def scanned_uuid(self) -> str:
-        """The table that scans name."""
+        """The uuid by which scans refer to this source: the table's, even for a partition."""
         return self.part_of or self.table_uuid
 
 
 class Phase(msgspec.Struct, frozen=True, kw_only=True):
-    """``nodes`` are sorted; ``output`` is None for the last phase, whose rows go to the client."""
+    """A plan fragment with the nodes that run it and the exchange that receives its rows.
+
+    ``nodes`` are sorted. ``output`` is None for the last phase, whose rows go to the client.
+    """
 
     id: int
     nodes: tuple[str, ...]
@@ -91,7 +96,10 @@ MATERIALIZED_FOR_STEPS: Final = "materialized for all steps"
 
 
 class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """An uncorrelated subquery to run first; its value fills ``slot``. ``kind`` as in Apply, or MATERIALIZED."""
+    """An uncorrelated subquery that runs first and stores its value in ``slot``.
+
+    ``kind`` is as in Apply, or MATERIALIZED.
+    """
 
     slot: int
     kind: str
@@ -103,10 +111,10 @@ class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True):
-    """Phases in an order in which every phase stands after those it reads from.
+    """The physical plan of a query. Each phase comes after the phases that it reads from.
 
-    ``columns`` are the output of the last phase. ``tables`` are the uuids read, for privileges and for staleness.
-    ``text`` is what EXPLAIN prints before the phases (the logical plan); filled only for EXPLAIN.
+    ``columns`` are the output of the last phase. ``tables`` are the uuids of the tables read, for checking privileges
+    and staleness.
     """
 
     phases: tuple[Phase, ...]
@@ -116,7 +124,10 @@ class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only
 
 
 def direct_leaf(plan: Plan) -> KeyRead | RowCount | None:
-    """The only leaf of a query that reads no shards in its phases: its handler asks for the rows itself. None for any other plan."""
+    """Return the single leaf of a query whose rows the handler node fetches itself (a read by key or a row count).
+
+    Returns None for any other plan.
+    """
     if type(plan) is not QueryPlan or len(plan.phases) != 1:
         return None
     relation = plan.phases[0].relation
@@ -126,18 +137,18 @@ def direct_leaf(plan: Plan) -> KeyRead | RowCount | None:
 
 
 def key_read(plan: Plan) -> KeyRead | None:
-    """The leaf of a query of rows by their keys; None for any other plan."""
+    """Return the KeyRead leaf if the plan is a read by primary key, otherwise None."""
     if type(plan) is QueryPlan and type(relation := plan.phases[0].relation) is KeyRead:
-        return relation  # nearly every one
+        return relation  # the common case
     leaf = direct_leaf(plan)
     return leaf if type(leaf) is KeyRead else None
 
 
 class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
-    """ON CONFLICT: no assignments is DO NOTHING.
+    """The ON CONFLICT clause of an INSERT. No assignments means DO NOTHING.
 
-    Assignments are items whose ``name`` is the target column; in their expressions a Column whose id is the oid of a
-    table column is the stored value, and one whose id is minus the oid is ``excluded``'s.
+    The ``name`` of an assignment is its target column. In the expressions, a Column whose id is the oid of a table
+    column is the stored value, and one whose id is the negated oid is the value in ``excluded``.
     """
 
     assignments: tuple[Item, ...] = ()
@@ -146,14 +157,14 @@ class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_only=True):
-    """INSERT. Exactly one of ``rows``, ``columns_data`` and ``query`` is given.
+    """The plan of an INSERT. Exactly one of ``rows``, ``columns_data`` and ``query`` is set.
 
-    * ``rows``: expressions without columns (the usual VALUES), one per target.
-    * ``columns_data``: per target the SQL values of all rows (a VALUES list of literals takes this fast path).
-    * ``query``: its output columns match the targets by position.
+    - ``rows``: for each row, one expression without column references per target (an ordinary VALUES list).
+    - ``columns_data``: for each target, the SQL values of all rows (the fast path for a VALUES list of literals).
+    - ``query``: a query whose output columns match the targets by position.
 
-    Values are already cast to the targets' types. The executor adds defaults and generated columns, checks NOT NULL and
-    CHECK, computes ``_id`` and the shard.
+    The values are already cast to the targets' types. The executor adds defaults and generated columns, checks NOT NULL
+    and CHECK constraints, and computes ``_id`` and the shard.
     """
 
     table_uuid: str
@@ -165,48 +176,50 @@ class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_on
     query: QueryPlan | None = None
     conflict: ConflictAction | None = None
     returning: tuple[Item, ...] = ()
-    #: Expressions for columns that are not targets: defaults (name → expression without columns).
+    #: The defaults of columns that are not targets, as expressions without column references.
     defaults: tuple[Item, ...] = ()
     #: Generated columns: expressions in which a Column's id is the oid of a table column.
     generated: tuple[Item, ...] = ()
-    #: CHECK constraints, same columns; ``name`` is the constraint's.
+    #: CHECK constraints, with the same column ids. ``name`` is the constraint's name.
     checks: tuple[Item, ...] = ()
-    #: Targets that a dynamic table does not have yet (or of which it has only seen ``[]``), and the types of their values;
-    #: undefined if they must tell. In DO UPDATE the i-th of them is Column ``-(NEW_COLUMN_IDS + i)``.
+    #: Targets that a dynamic table does not have yet (or has only seen as ``[]``), with the types of their values. The
+    #: type is undefined if it must be inferred at run time. In DO UPDATE, the i-th is Column ``-(NEW_COLUMN_IDS + i)``.
     new_columns: tuple[Field, ...] = ()
-    #: Columns whose NULLs are replaced by numbers of a sequence.
+    #: Columns whose NULLs are replaced by the next values of a sequence.
     numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()
 
 
 class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_only=True):
-    """UPDATE: find rows, compute new values, write each under the version that was read; retried on conflict.
+    """The plan of an UPDATE: find the rows, compute new values, and write each row if its version is unchanged.
 
-    ``find`` is a query whose columns are ``_id``, ``_seq_no``, ``_primary_term`` and then the columns
-    that the assignments, generated columns, checks and RETURNING read. In all expressions a Column's id is the oid of
-    a table column.
+    A version conflict is retried. ``find`` is a query that returns ``_id``, ``_seq_no`` and ``_primary_term``, followed
+    by the columns that the assignments, generated columns, checks and RETURNING read. In all expressions, a Column's id
+    is the oid of a table column.
     """
 
     table_uuid: str
     table: RelationName
     find: QueryPlan
-    #: Name of the target column → new value; an item named ``o['a']`` sets a part of object column ``o``.
+    #: The new value of each target column. An item named ``o['a']`` sets a sub-column of the object column ``o``.
     assignments: tuple[Item, ...]
     generated: tuple[Item, ...] = ()
     checks: tuple[Item, ...] = ()
     returning: tuple[Item, ...] = ()
-    #: WHERE _seq_no = x AND _primary_term = y: a mismatch is 0 rows, not a retry.
+    #: Set for WHERE _seq_no = x AND _primary_term = y. A mismatch then updates 0 rows and is not retried.
     expects_version: bool = False
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()
 
 
 class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_only=True):
-    """DELETE: ``find`` gives ``_id``, ``_seq_no``, ``_primary_term`` (and the columns RETURNING reads).
+    """The plan of a DELETE. ``find`` returns ``_id``, ``_seq_no``, ``_primary_term`` and the columns that RETURNING
+    reads.
 
-    ``refreshes``: the table is refreshed before, so that no row written up to now stays, and after it (TRUNCATE).
-    ``drops_partitions``: the WHERE speaks of partitions only, and they are dropped. ``find`` is the bare scan then, which says which.
+    With ``refreshes`` (TRUNCATE), the table is refreshed before the delete, so that no row written so far survives, and
+    again after it. With ``drops_partitions``, the WHERE clause refers only to partition columns and whole partitions
+    are dropped; ``find`` is then a bare scan that selects them.
     """
 
     table_uuid: str
@@ -219,43 +232,46 @@ class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_on
 
 
 class CopyFromPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_from", kw_only=True):
-    """COPY t FROM files. ``uris`` evaluates to a text or an array of texts."""
+    """The plan of a COPY FROM that reads files. ``uris`` evaluates to a string or an array of strings."""
 
     table_uuid: str
     table: RelationName
     uris: Expression
-    #: ``json``, ``csv`` or ``parquet``; None is decided by the file name.
+    #: ``json``, ``csv`` or ``parquet``. If None, the file name decides.
     format: str | None
     options: dict[str, SettingValue]
     targets: tuple[str, ...] | None
     insert: InsertPlan
     returns_summary: bool
-    #: PARTITION: columns and the SQL values that they have in every row, whatever the files say.
+    #: The PARTITION clause: columns and the SQL values that they get in every row, overriding the files.
     partition: tuple[tuple[str, Any], ...] = ()
-    #: The nodes that ``node_filters`` leave; None without that option.
+    #: The nodes that match ``node_filters``, or None without that option.
     nodes: tuple[str, ...] | None = None
-    #: Once readers are chosen: this one's number, and among how many the files are divided.
+    #: Set once the readers are chosen: this reader's index, and the number of readers that divide the files.
     share: tuple[int, int] | None = None
     waits: bool = True
 
 
 class CopyToPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_to", kw_only=True):
-    """COPY TO DIRECTORY. The query of a table gives what is written, the ``partition_columns`` and the routing text."""
+    """The plan of COPY TO DIRECTORY.
+
+    For a table, the query returns the data to write, then the ``partition_columns``, then the routing value.
+    """
 
     table_uuid: str
     #: None if the statement has a query of its own, all of whose columns are written.
     table: RelationName | None
     query: QueryPlan
-    #: A text.
+    #: Evaluates to a string.
     directory: Expression
-    #: Whole rows: what is NULL is left out.
+    #: True if whole rows are written, omitting NULL values.
     is_whole: bool
     partition_columns: int = 0
-    #: Keys of an object per line; None: an array per line.
+    #: The keys of the object written on each line. If None, each line is an array.
     names: tuple[str, ...] | None
     compression: str | None = None
     is_parquet: bool = False
-    #: Whether a Parquet file has its own types for objects, uuid, bytea and time instead of strings.
+    #: True if Parquet files use native types instead of strings for objects, uuid, bytea and time.
     has_native_types: bool = False
     csv: CopyFormat | None = None
     bucket: dict[str, str] = {}
@@ -263,42 +279,50 @@ class CopyToPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_to", kw_o
 
 
 class CopyStreamPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_stream", kw_only=True):
-    """COPY … FROM STDIN or TO STDOUT: a statement that is run for the rows that the client sends, or whose rows it gets."""
+    """The plan of COPY … FROM STDIN or TO STDOUT: a statement that inserts the client's rows or
+    produces rows for it.
+    """
 
     #: An INSERT with a parameter for each column, or a query.
     statement: str
     is_from_client: bool
     format: CopyFormat
-    #: What the client sends; errors name them.
+    #: The columns that the client sends, for error messages.
     columns: tuple[str, ...] = ()
     table: str = ""
 
 
 class CommandPlan(msgspec.Struct, frozen=True, tag_field="$", tag="command", kw_only=True):
-    """DDL: a command for the master."""
+    """The plan of a DDL statement that sends one command to the master."""
 
     command: Command
 
 
 class RolePlan(msgspec.Struct, frozen=True, tag_field="$", tag="role", kw_only=True):
-    """CREATE or ALTER of a USER: the command, to which the verifier of the password is added when the statement runs."""
+    """The plan of CREATE USER or ALTER USER.
+
+    The password's verifier is added to the command when the statement runs.
+    """
 
     command: CreateRole | AlterRole
     password: Expression | None = None
 
 
 class ResizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="resize", kw_only=True):
-    """Another number of shards for a table or partition, after the other ``settings`` of the statement."""
+    """The plan for changing the number of shards of a table or partition.
+
+    The statement's other ``settings`` apply first.
+    """
 
     table_uuid: str
     shards: int
     settings: Command | None = None
-    #: How long the statement waits for the end; None: as long as it takes. The resize goes on in any case.
+    #: How long the statement waits for the resize, or None for no limit. The resize continues after a timeout.
     timeout_ms: int | None = None
 
 
 class SubscribePlan(msgspec.Struct, frozen=True, tag_field="$", tag="subscribe", kw_only=True):
-    """CREATE SUBSCRIPTION: the publisher is asked for its tables first."""
+    """The plan of CREATE SUBSCRIPTION, which first asks the publisher for its tables."""
 
     name: str
     connection: Expression
@@ -307,13 +331,13 @@ class SubscribePlan(msgspec.Struct, frozen=True, tag_field="$", tag="subscribe",
 
 
 class ReadPublicationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="read_publication", kw_only=True):
-    """What a subscriber asks: see :mod:`cratepy.execution.mirroring.publisher`."""
+    """The plan of a subscriber's request to the publisher. See :mod:`cratepy.execution.mirroring.publisher`."""
 
     request: Expression
 
 
 class ImportSchemaPlan(msgspec.Struct, frozen=True, tag_field="$", tag="import_schema", kw_only=True):
-    """IMPORT FOREIGN SCHEMA, limited to ``tables`` or without them."""
+    """The plan of IMPORT FOREIGN SCHEMA. It imports only ``tables`` if ``is_limited``, and otherwise all but those."""
 
     server: str
     remote_schema: str
@@ -323,21 +347,28 @@ class ImportSchemaPlan(msgspec.Struct, frozen=True, tag_field="$", tag="import_s
 
 
 class CreateTableAsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_as", kw_only=True):
-    """CREATE TABLE AS: the command, and when the new table is there (and its primaries are), the insert."""
+    """The plan of CREATE TABLE AS: run the command, wait for the table and its primaries, and then run the insert."""
 
     command: Command
     insert: InsertPlan
 
 
 class PutRepositoryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="put_repository", kw_only=True):
-    """CREATE REPOSITORY; ALTER REPOSITORY, if one is ``replaced``. Every node has to be able to use it."""
+    """The plan of CREATE REPOSITORY, or of ALTER REPOSITORY if ``replaced`` is set.
+
+    Every node must be able to use it.
+    """
 
     repository: Repository
     replaced: Repository | None = None
 
 
 class CreateSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_snapshot", kw_only=True):
-    """``entries``: uuids of tables and partitions with shards; ``relations``: of the tables that they are, or are parts of."""
+    """The plan of CREATE SNAPSHOT.
+
+    ``entries`` are the uuids of the tables and partitions that hold the shards. ``relations`` are the uuids of the
+    tables that those belong to.
+    """
 
     repository: str
     name: str
@@ -355,14 +386,14 @@ class DropSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="drop_sna
 
 
 class ChosenTable(msgspec.Struct, frozen=True):
-    """A table of a snapshot, or the partition of it with these values."""
+    """A table to restore from a snapshot, or only its partition with these values."""
 
     name: RelationName
     partition: tuple[tuple[str, Literal], ...] = ()
 
 
 class Renaming(msgspec.Struct, frozen=True):
-    """What a regular expression finds in a name, replaced; groups are ``$1``."""
+    """A regular expression replacement for the names of restored objects. Groups are written as ``$1``."""
 
     pattern: str = "(.+)"
     replacement: str = "$1"
@@ -371,11 +402,11 @@ class Renaming(msgspec.Struct, frozen=True):
 class RestoreSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="restore_snapshot", kw_only=True):
     repository: str
     name: str
-    #: Of :data:`cratepy.model.snapshots.SECTIONS`.
+    #: A subset of :data:`cratepy.model.snapshots.SECTIONS`.
     sections: tuple[str, ...]
-    #: Only these; None: all.
+    #: The tables to restore, or None for all.
     tables: tuple[ChosenTable, ...] | None
-    #: Cluster settings, too.
+    #: True if cluster settings are restored too.
     has_settings: bool
     ignores_missing: bool
     waits: bool
@@ -393,26 +424,30 @@ class OptimizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="optimize", k
 
 
 class SetPlan(msgspec.Struct, frozen=True, tag_field="$", tag="set", kw_only=True):
-    """Session settings by name; a value of None is DEFAULT. ``is_local`` is SET LOCAL."""
+    """The plan of SET for session settings. A value of None means DEFAULT, and ``is_local`` means SET LOCAL."""
 
     values: tuple[tuple[str, Expression | None], ...]
     is_local: bool = False
 
 
 class ResetPlan(msgspec.Struct, frozen=True, tag_field="$", tag="reset", kw_only=True):
-    """RESET name; None is RESET ALL."""
+    """The plan of RESET. A name of None means RESET ALL."""
 
     name: str | None
 
 
 class ShowPlan(msgspec.Struct, frozen=True, tag_field="$", tag="show", kw_only=True):
-    """SHOW name, or SHOW ALL if None (columns name, setting, description)."""
+    """The plan of SHOW. A name of None means SHOW ALL, which has the columns name, setting and description."""
 
     name: str | None
 
 
 class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transaction", kw_only=True):
-    """``action``: begin, commit, rollback, savepoint, release, rollback_to; set and set_default of modes."""
+    """The plan of a transaction control statement.
+
+    ``action`` is begin, commit, rollback, savepoint, release or rollback_to, or set or set_default for transaction
+    modes.
+    """
 
     action: str
     name: str | None = None
@@ -420,27 +455,30 @@ class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transacti
 
 
 class KillPlan(msgspec.Struct, frozen=True, tag_field="$", tag="kill", kw_only=True):
-    """KILL job; None is KILL ALL."""
+    """The plan of KILL. A job id of None means KILL ALL."""
 
     job_id: Expression | None
 
 
 class ClusterPlan(msgspec.Struct, frozen=True, tag_field="$", tag="cluster", kw_only=True):
-    """ALTER CLUSTER. ``action``: decommission, step_down, retry_failed, gc; ``node`` is a name or an id."""
+    """The plan of ALTER CLUSTER.
+
+    ``action`` is decommission, step_down, retry_failed or gc; ``node`` is a name or an id.
+    """
 
     action: str
     node: Expression | None = None
 
 
 class DeallocatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="deallocate", kw_only=True):
-    """DEALLOCATE name; None is ALL. DISCARD ALL deallocates, closes cursors and resets settings."""
+    """The plan of DEALLOCATE; a name of None means ALL. DISCARD ALL also closes cursors and resets settings."""
 
     name: str | None
     discards_session: bool = False
 
 
 class DeclarePlan(msgspec.Struct, frozen=True, tag_field="$", tag="declare", kw_only=True):
-    """DECLARE cursor FOR query."""
+    """The plan of DECLARE, which opens a cursor for a query."""
 
     name: str
     query: QueryPlan
@@ -449,7 +487,10 @@ class DeclarePlan(msgspec.Struct, frozen=True, tag_field="$", tag="declare", kw_
 
 
 class FetchPlan(msgspec.Struct, frozen=True, tag_field="$", tag="fetch", kw_only=True):
-    """FETCH / MOVE. ``direction``: next, prior, first, last, absolute, relative, forward, backward; count None is ALL."""
+    """The plan of FETCH or MOVE. A count of None means ALL.
+
+    ``direction`` is next, prior, first, last, absolute, relative, forward or backward.
+    """
 
     name: str
     direction: str
@@ -458,30 +499,36 @@ class FetchPlan(msgspec.Struct, frozen=True, tag_field="$", tag="fetch", kw_only
 
 
 class ClosePlan(msgspec.Struct, frozen=True, tag_field="$", tag="close", kw_only=True):
-    """CLOSE cursor; None is ALL."""
+    """The plan of CLOSE. A name of None closes all cursors."""
 
     name: str | None
 
 
 class ExplainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="explain", kw_only=True):
-    """EXPLAIN: the lines are ready made by the compiler. ``analyze`` also runs the plan and adds its figures."""
+    """The plan of EXPLAIN, with the lines that the compiler rendered.
+
+    ``analyze`` is the plan to run and measure, if any.
+    """
 
     lines: tuple[tuple[str, ...], ...]
     analyze: QueryPlan | None = None
 
 
 class NoOperationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="noop", kw_only=True):
-    """A statement accepted for clients that send it and without effect here (LISTEN, ANALYZE, SET TRANSACTION …)."""
+    """The plan of a statement that is accepted for compatibility and has no effect (LISTEN, ANALYZE, SET TRANSACTION
+    …).
+    """
 
     notice: str | None = None
     rowcount: int = 0
 
 
 class ChainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="chain", kw_only=True):
-    """MERGE, or changes in a WITH: steps that run one after the other.
+    """The plan of a multi-step write: a MERGE, or a WITH that modifies data. The steps run in order.
 
-    The rows of step ``i`` are parameter ``first_parameter + i`` of the steps behind it. ``merge`` is the step that joins the source of a
-    MERGE with its target; its first column is the target's ``_id``, and the steps behind it are counted together.
+    Later steps see the rows of step ``i`` as parameter ``first_parameter + i``. ``merge`` is the index of the step that
+    joins a MERGE's source with its target. Its first column is the target's ``_id``, and the row counts of the steps
+    after it are added up.
     """
 
     steps: tuple[QueryPlan | InsertPlan | UpdatePlan | DeletePlan, ...]
@@ -490,14 +537,17 @@ class ChainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="chain", kw_only
 
 
 class ScriptPlan(msgspec.Struct, frozen=True, tag_field="$", tag="script", kw_only=True):
-    """Statements that the session runs in order. If they ``are_independent`` all are compiled before the first runs."""
+    """Statements that the session runs in order. If ``are_independent``, all are compiled before the first one runs."""
 
     texts: tuple[str, ...]
     are_independent: bool = True
 
 
 class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint", kw_only=True):
-    """A CHECK or NOT NULL for a table that may have rows. ``condition`` has to hold for them; ``undo`` is what ALTER TABLE removes it with."""
+    """The plan for adding a CHECK or NOT NULL constraint to a table that may have rows.
+
+    ``condition`` must hold for the existing rows. ``undo`` is the ALTER TABLE clause that removes the constraint again.
+    """
 
     command: Command
     table: RelationName
@@ -520,9 +570,10 @@ class ExecutePlan(msgspec.Struct, frozen=True, tag_field="$", tag="execute", kw_
 
 
 class SessionCallsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="session_calls", kw_only=True):
-    """A query with functions that have to wait, such as ``nextval``, by their place in its select list.
+    """The plan of a query whose select list calls functions that have to wait, such as ``nextval``.
 
-    The query gives their arguments there, as a JSON array, and the session calls them row by row.
+    ``calls`` has the column index and name of each such function. In that column the query returns the arguments as a
+    JSON array, and the session calls the function for each row.
     """
 
     query: QueryPlan
@@ -572,10 +623,11 @@ Plan = (
 
 
 class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
-    """What ``sql.compile`` gives for one statement.
+    """The result of compiling one statement.
 
     ``columns`` is None for a statement without a result set. ``tag`` is the command tag without its count (``SELECT``,
-    ``INSERT 0``, ``CREATE``). ``is_cacheable`` is False if the plan holds something that is only true now.
+    ``INSERT 0``, ``CREATE``). ``is_cacheable`` is False if the plan depends on something that is only valid at the
+    moment.
     """
 
     text: str
@@ -586,26 +638,26 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     #: The parameters whose only use is to be stored under a guessed type. Their values must not be cast before that.
     raw_parameters: frozenset[int] = frozenset()
     is_cacheable: bool = True
-    #: The plan is good while the cluster state has this version (routing and schema are baked in).
+    #: The plan is valid while the cluster state has this version, since it depends on routing and schema.
     state_version: int = 0
-    #: A function in it needs :attr:`StatementContext.catalog`.
+    #: True if a function in the statement needs :attr:`StatementContext.catalog`.
     reads_catalog: bool = False
     calls_user_functions: bool = False
-    #: Whether ``text`` is compiled again when the routing is stale; else the statement fails.
+    #: True if ``text`` is compiled again when the routing is stale. Otherwise the statement fails.
     may_recompile: bool = True
-    #: The client may have been told the types of ``columns``, so compiling it again must not change them.
+    #: True if the client may have received the types of ``columns``, so that recompiling must not change them.
     is_described: bool = False
     #: See :class:`SessionView`.
     sees_blob_parts: bool = False
-    #: Told with every result.
+    #: Notices that are sent with every result.
     notices: tuple[str, ...] = ()
 
 
 class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
-    """What every node needs to know about the statement it is working for; travels with the job.
+    """The context of a running statement, which is sent to every node that works on its job.
 
-    ``parameters`` and ``subquery_values`` are SQL values. ``now_ms`` is read once per statement (milliseconds since the
-    epoch, UTC), so that all nodes agree; deadlines are absolute on the handler's clock and relative on the wire.
+    ``parameters`` and ``subquery_values`` are SQL values. ``now_ms`` (milliseconds since the epoch, UTC) is read once
+    per statement, so that all nodes agree. Deadlines are absolute on the handler node's clock and relative on the wire.
     """
 
     job_id: str
@@ -620,23 +672,24 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     settings: dict[str, SettingValue] = {}
     #: The number of the client's session, as sys.jobs shows it.
     session_id: int = 0
-    #: What PostgreSQL's clients know their session by; -1 over HTTP.
+    #: The id by which PostgreSQL clients know their session. It is -1 over HTTP.
     backend_pid: int = -1
-    #: The session's own record of the last number that it drew from each sequence, the newest at the end.
+    #: The session's record of the last value that it obtained from each sequence, with the most recent at the end.
     drawn: dict[str, int] | None = None
-    #: Only for statements that ask for names and definitions by oid (``regclass::text``, ``pg_get_indexdef``).
+    #: Set only for statements that look up names and definitions by oid (``regclass::text``, ``pg_get_indexdef``).
     catalog: CatalogFacts | None = None
-    #: Then none of its expressions is computed on the event loop.
+    #: If True, none of the statement's expressions is evaluated on the event loop.
     calls_user_functions: bool = False
-    #: EXPLAIN ANALYZE: each node keeps what its phases did, until the handler asks.
+    #: Set for EXPLAIN ANALYZE: each node keeps the metrics of its phases until the handler node fetches them.
     is_profiled: bool = False
-    #: The trace that the client has named, as W3C Trace Context writes it.
+    #: The client's trace, in W3C Trace Context format.
     traceparent: str = ""
-    #: What was masked in ``text``. The logs of jobs and operations leave it out of errors too.
+    #: The secrets that were masked in ``text``. The job and operation logs mask them in errors too.
     secrets: tuple[str, ...] = ()
-    #: What ``set_config`` wrote while the statement ran on its handler, and whether locally; the session takes it over afterwards.
+    #: The values that ``set_config`` set on the handler node, each with its is-local flag. The session applies them
+    #: later.
     written_settings: dict[str, tuple[str, bool]] = {}
 
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
-        """Of one parameter row of a bulk request."""
+        """Return a copy of the context with other parameters, for one row of a bulk request."""
         return msgspec.structs.replace(self, parameters=tuple(parameters))

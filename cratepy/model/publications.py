@@ -1,4 +1,4 @@
-"""Publications and subscriptions as the cluster state keeps them, and the connection strings of subscriptions."""
+"""Defines publications and subscriptions in the cluster state, and parses the connection strings of subscriptions."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from cratepy.model.names import BLOB_SCHEMA
 from cratepy.model.roles import Access, Permission, Role
 from cratepy.model.schema import TableDefinition
 
-#: What the owner of a publication needs on each of its tables.
+#: The permissions that the owner of a publication needs on each of its tables.
 OWNER_PERMISSIONS: Final[tuple[Permission, ...]] = ("DQL", "DML", "DDL")
 _SCHEME: Final = "crate://"
 _PORT: Final = 5432
-#: The parameters of a connection string, with their values if these are few.
+#: The parameters of a connection string, each with its allowed values if they are restricted.
 _PARAMETERS: Final[Mapping[str, tuple[str, ...]]] = {
     "user": (),
     "password": (),
@@ -29,18 +29,19 @@ _PARAMETERS: Final[Mapping[str, tuple[str, ...]]] = {
 
 
 class Publication(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Tables that other clusters may subscribe to."""
+    """A set of tables that other clusters may subscribe to."""
 
     name: str
     owner: str
-    #: Their oids; None: all tables, those to come, too.
+    #: The oids of the tables. None means all tables, including future ones.
     tables: tuple[int, ...] | None
 
     def names(self, table: TableDefinition) -> bool:
+        """Return True if the table is publishable and belongs to this publication."""
         return is_publishable(table) and (self.tables is None or table.oid in self.tables)
 
     def offers(self, table: TableDefinition, roles: Mapping[str, Role]) -> bool:
-        """Whether it names the table, and its owner may publish that."""
+        """Return True if the publication includes the table and its owner has the privileges to publish it."""
         owner = Access(roles, self.owner)
         return self.names(table) and all(
             owner.may(one, table.name.schema, table.name.name) for one in OWNER_PERMISSIONS
@@ -48,7 +49,10 @@ class Publication(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class PublisherAddress(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """How the other cluster is reached: ports of PostgreSQL's protocol, of which the first that answers is used."""
+    """The connection details of a publishing cluster.
+
+    ``hosts`` are PostgreSQL ports; the first that answers is used.
+    """
 
     hosts: tuple[tuple[str, int], ...]
     user: str
@@ -56,49 +60,55 @@ class PublisherAddress(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     sslmode: str
 
     def __repr__(self) -> str:
-        """Without user and password."""
+        """Return the address without the user and the password."""
         return _SCHEME + ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in self.hosts)
 
 
 class Subscription(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Publications of another cluster whose tables are mirrored here."""
+    """A subscription to publications of another cluster, whose tables are mirrored in this one."""
 
-    #: Another one when a subscription of this name is made again.
+    #: Distinguishes this subscription from an earlier one with the same name.
     id: str
     name: str
     owner: str
     address: PublisherAddress
     publications: tuple[str, ...]
     is_enabled: bool = True
-    #: The uuid of the cluster that was found there first; no other one is followed.
+    #: The uuid of the cluster first found at the address. The subscription follows no other cluster.
     cluster_uuid: str = ""
-    #: Of the last list of tables that changed something here. A node that lags behind may give an older one.
+    #: The version of the last table list that caused a change here. A lagging publisher node may return an older one.
     version: int = 0
-    #: Why tables, partitions and columns are not followed at present.
+    #: The reason why changes to tables, partitions and columns are currently not being followed.
     problem: str = ""
 
 
 class PublishedTables(msgspec.Struct, frozen=True, kw_only=True):
-    """What a publisher tells a subscriber of its publications."""
+    """A publisher's reply that lists the tables of its publications."""
 
     cluster_uuid: str
-    #: Of the publisher's cluster state.
+    #: The version of the publisher's cluster state.
     version: int
-    #: Tables before their partitions.
+    #: Each table precedes its partitions.
     tables: tuple[TableDefinition, ...]
-    #: Uuids of published tables that are not told of for lack of privileges.
+    #: The uuids of published tables that are omitted for lack of privileges.
     withheld: tuple[str, ...] = ()
     #: Names of publications that were asked for and do not exist.
     unknown: tuple[str, ...] = ()
 
 
 def is_publishable(table: TableDefinition) -> bool:
-    """Return False for what no subscriber can mirror: BLOB tables, temporary tables and the targets of resizes."""
+    """Return True if a subscriber can mirror the table.
+
+    BLOB tables, temporary tables and resize targets are excluded.
+    """
     return table.is_lasting and table.name.schema != BLOB_SCHEMA
 
 
 def publisher_address(text: str) -> PublisherAddress:
-    """Of ``crate://host[:port][,…]?user=…&password=…``. Raises SubscriptionRefused, whose words have no secret."""
+    """Parse a connection string of the form ``crate://host[:port][,…]?user=…&password=…``.
+
+    Raises SubscriptionRefused, whose message contains no secret.
+    """
     if not text.startswith(_SCHEME):
         shown = masked(text.partition("?")[0].partition("=")[0])
         raise SubscriptionRefused(f'The connection string must start with "{_SCHEME}" but was: "{shown}"')

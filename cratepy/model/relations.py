@@ -1,10 +1,9 @@
-"""Relational operators: the logical plan, and the fragments that the physical plan sends to nodes.
+"""Defines the relational operators that make up logical plans and the fragments of physical plans.
 
-A tree of frozen operators. Column ids are unique in a statement, so an operator can be moved without renaming;
-:func:`output_columns` says what an operator gives. The same operators serve before and after distribution: the physical
-planner cuts the tree at exchanges and puts an :class:`ExchangeInput` where a branch was cut off.
-
-::
+A plan is a tree of immutable operators. Column ids are unique in a statement, so an operator can be moved without
+renaming; :func:`output_columns` returns the columns of an operator. The same operators are used before and after
+distribution: the physical planner cuts the tree at exchanges and replaces each detached branch with an
+:class:`ExchangeInput`::
 
     Limit 3                              SELECT origin, count(*) FROM flights
     └ Sort [#5 DESC]                     WHERE month = 1
@@ -29,7 +28,7 @@ from cratepy.model.types import BOOLEAN, DataType
 
 
 class OutputColumn(msgspec.Struct, frozen=True):
-    """A column an operator gives: its id, its name for people and clients, its type."""
+    """An output column of an operator: its id, its display name and its type."""
 
     id: int
     name: str
@@ -49,36 +48,39 @@ class ScanColumn(msgspec.Struct, frozen=True):
 MATCH_SOURCE_PREFIX: Final = "_match_"
 
 
-#: The kind of a match that is a knn_match: its ``text`` is the vector, its one late option the number of neighbours.
+#: The match kind of a knn_match. Its ``text`` is the vector, and its only late option is the number of neighbours.
 NEAREST: Final = "nearest"
 
 
 class TextMatch(msgspec.Struct, frozen=True, kw_only=True):
-    """A MATCH over columns of one scan. Its truth is the virtual column ``source`` of that scan; it is never NULL.
+    """A MATCH predicate on columns of one scan. Its result is the scan's virtual column ``source``, which is never
+    NULL.
 
-    ``text`` names no columns: it has one value in a statement. A NULL text is an error when the statement runs. A row that a
-    scan gives satisfies every match that ``is_required``; these make its ``_score`` (the sum), which is 1.0 without any.
+    ``text`` refers to no columns, so it is constant within a statement; NULL is an error at run time. Every row that a
+    scan returns satisfies all matches that are ``is_required``. The row's ``_score`` is the sum of their scores, or 1.0
+    if there are none.
     """
 
     source: str
-    #: As EXPLAIN prints it.
+    #: The predicate as EXPLAIN prints it.
     name: str
     columns: tuple[IndexedSource, ...]
     text: Expression
     kind: str
     options: tuple[tuple[str, str], ...] = ()
     is_required: bool = False
-    #: Options whose texts are known only when the statement runs (parameters).
+    #: Options whose values are known only at run time (parameters).
     late_options: tuple[tuple[str, Expression], ...] = ()
-    #: As many as columns if there are any: factors known only then, None for those that stand in ``columns``.
+    #: Empty, or one entry per column: a boost known only at run time, or None if the boost is in ``columns``.
     late_boosts: tuple[Expression | None, ...] = ()
 
 
 class BestRows(msgspec.Struct, frozen=True, kw_only=True):
-    """A shard need give only its ``count`` rows of the highest score, and with ``with_ties`` those that score like the last.
+    """A top-k limit on a scan: each shard only has to return its ``count`` rows with the highest score.
 
-    ``count`` is an expression without columns; NULL is all rows. A shard may always give more. With ``tests_filter`` rows that
-    the scan's filter drops do not count.
+    With ``with_ties`` it also returns the rows that tie with the last one. ``count`` is an expression without column
+    references; NULL means all rows. A shard may always return more. With ``tests_filter``, rows that the scan's filter
+    rejects do not count.
     """
 
     count: Expression
@@ -87,7 +89,7 @@ class BestRows(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PartitionColumn(msgspec.Struct, frozen=True):
-    """A PARTITIONED BY column; ``generated`` is what it is computed from, over columns by oid, if that is what it is."""
+    """A PARTITIONED BY column. For a generated column, ``generated`` is its expression, with oids as column ids."""
 
     source: str
     type: DataType
@@ -95,10 +97,11 @@ class PartitionColumn(msgspec.Struct, frozen=True):
 
 
 class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True):
-    """The rows of a user table as of the last refresh of each shard.
+    """Reads the rows of a user table as of the last refresh of each shard.
 
-    ``filter`` is what the source may use to skip blocks and rows (zone maps, text index); who reads the scan tests it again
-    on the rows given. ``limit`` lets a source stop early; it may give more. ``matches`` are asked of the text index.
+    The source may use ``filter`` to skip blocks and rows (zone maps, text index), but the reader must evaluate it again
+    on the returned rows. ``limit`` lets a source stop early; it may return more. ``matches`` are evaluated by the text
+    index.
     """
 
     table_uuid: str
@@ -107,22 +110,25 @@ class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True)
     filter: Expression | None = None
     limit: int | None = None
     matches: tuple[TextMatch, ...] = ()
-    #: Sources of matches of which every row that passes the filter satisfies one; the filter says so, too.
+    #: The sources of matches of which every row that passes the filter satisfies at least one. The filter implies this.
     any_of: tuple[str, ...] = ()
     best: BestRows | None = None
     #: (column source, index source) of text columns that have an index of whole values.
     exact_indexes: tuple[tuple[str, str], ...] = ()
-    #: By what the table is partitioned: the filter then says which partitions are read.
+    #: The table's partition columns, with which the filter selects the partitions to read.
     partition_columns: tuple[PartitionColumn, ...] = ()
 
 
 class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=True):
-    """Rows of a user table by their keys, each as it is now: the primaries are asked, refreshed or not. On the handler only.
+    """Reads the current rows of a user table by key from the primaries, refreshed or not. It runs only on the handler
+    node.
 
-    ``keys`` are rows of expressions without columns in the order of the primary key, each of its column's type; with
-    ``is_by_id`` every key is one text, the ``_id`` itself. ``key_list``, an array whose elements are keys of one column,
-    stands for them where their number is not known before (``= ANY($1)``). A key with a NULL finds nothing, and equal keys
-    give their row once. Rows come in the order of the keys. ``filter`` is what else they have to satisfy: who reads them tests it.
+    Each of ``keys`` is a tuple of expressions without column references, in the order and with the types of the primary
+    key. With ``is_by_id``, each key is a single string, the ``_id``. If the number of keys is not known in advance (``=
+    ANY($1)``), ``key_list`` replaces them with an array of single-column keys.
+
+    A key that contains NULL finds nothing, and duplicate keys return their row once. Rows are returned in the order of
+    the keys. ``filter`` is an additional predicate, which the reader evaluates.
     """
 
     table_uuid: str
@@ -135,7 +141,10 @@ class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=Tru
 
 
 class RowCount(msgspec.Struct, frozen=True, tag_field="$", tag="rows", kw_only=True):
-    """One row with one column: how many rows a user table has as of the last refresh of each shard. On the handler only."""
+    """Returns a user table's row count, as of the last refresh of each shard, as one row.
+
+    It runs only on the handler node.
+    """
 
     table_uuid: str
     table: RelationName
@@ -143,7 +152,7 @@ class RowCount(msgspec.Struct, frozen=True, tag_field="$", tag="rows", kw_only=T
 
 
 class SystemScan(msgspec.Struct, frozen=True, tag_field="$", tag="sys", kw_only=True):
-    """The rows of a table of sys, information_schema or pg_catalog. ``source`` of a column is its name there."""
+    """Reads a table of sys, information_schema or pg_catalog. The ``source`` of a column is its name in that table."""
 
     table: RelationName
     columns: tuple[ScanColumn, ...]
@@ -151,9 +160,10 @@ class SystemScan(msgspec.Struct, frozen=True, tag_field="$", tag="sys", kw_only=
 
 
 class ExternalScan(SystemScan, frozen=True, tag="ext", kw_only=True):
-    """The rows of files or of a foreign table. As those of a system table they are in no shard, and the handler makes them.
+    """Reads files or a foreign table. As with a system table, there are no shards and the handler node produces the
+    rows.
 
-    It may stop when ``limit`` rows have passed the filter.
+    The scan may stop once ``limit`` rows have passed the filter.
     """
 
     origin: FileTable | ForeignQuery
@@ -174,7 +184,7 @@ class MaterializedScan(SystemScan, frozen=True, tag="mat", kw_only=True):
 
 
 class TableFunction(msgspec.Struct, frozen=True, tag_field="$", tag="tfn", kw_only=True):
-    """A function in FROM: unnest, generate_series, …; arguments name no columns except OuterColumns."""
+    """A table function in FROM, such as unnest or generate_series. Its arguments may refer only to OuterColumns."""
 
     function: str
     arguments: tuple[Expression, ...]
@@ -184,7 +194,7 @@ class TableFunction(msgspec.Struct, frozen=True, tag_field="$", tag="tfn", kw_on
 
 
 class Values(msgspec.Struct, frozen=True, tag_field="$", tag="val", kw_only=True):
-    """Rows of expressions without columns. One row without columns is the FROM of a SELECT that has none."""
+    """Rows of expressions without column references. A SELECT without FROM reads one row with no columns."""
 
     rows: tuple[tuple[Expression, ...], ...]
     columns: tuple[OutputColumn, ...]
@@ -199,23 +209,26 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class Filter(msgspec.Struct, frozen=True, tag_field="$", tag="fil"):
-    """Rows for which the predicate is true (neither false nor NULL)."""
+    """Keeps the rows for which the predicate is true (neither false nor NULL)."""
 
     child: Relation
     predicate: Expression
 
 
 class Project(msgspec.Struct, frozen=True, tag_field="$", tag="pro"):
-    """One output column per item; an item that is a Column with the same id passes it on."""
+    """Computes one output column per item.
+
+    An item that is a Column with the item's own id passes that column through.
+    """
 
     child: Relation
     items: tuple[Item, ...]
 
 
 class ProjectSet(msgspec.Struct, frozen=True, tag_field="$", tag="pset"):
-    """Set-returning functions in the select list: the child's columns plus one per item, rows multiplied.
+    """Evaluates set-returning functions of the select list, adding one column per item and repeating the child's rows.
 
-    Items run in step; a shorter one is padded with NULL (PostgreSQL 10's rule).
+    The functions advance together, and shorter results are padded with NULL (PostgreSQL 10's rule).
     """
 
     child: Relation
@@ -223,56 +236,62 @@ class ProjectSet(msgspec.Struct, frozen=True, tag_field="$", tag="pset"):
 
 
 class Aggregation(msgspec.Struct, frozen=True, tag_field="$", tag="agn"):
-    """GROUP BY. ``keys`` and ``aggregates`` are items; no keys gives exactly one row. DISTINCT has keys only."""
+    """Groups rows by ``keys`` and computes ``aggregates``.
+
+    Without keys it returns exactly one row; DISTINCT has only keys.
+    """
 
     child: Relation
     keys: tuple[Item, ...]
     aggregates: tuple[Item, ...]
-    #: Not 0 if the statement has the same groups of the same shards elsewhere, with the same number: a node computes them once.
+    #: If not 0, aggregations with this number compute the same groups of the same shards, so a node computes them once.
     shared: int = 0
-    #: The planner's guess of how many groups there are; 0: it has none.
+    #: The estimated number of groups, or 0 if there is no estimate.
     likely_rows: float = 0
 
 
 class WindowCalculation(msgspec.Struct, frozen=True, tag_field="$", tag="wnd"):
-    """The child's columns plus one per window function."""
+    """Adds one column per window function to the child's columns."""
 
     child: Relation
     items: tuple[Item, ...]
 
 
 class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
-    """``kind``: inner, left, right, full, cross, semi, anti. Semi and anti give the left columns only.
+    """Joins two relations. ``kind`` is inner, left, right, full, cross, semi or anti.
 
-    The condition names columns of both sides; None only for cross.
+    Semi and anti joins return only the left columns. The condition refers to columns of both sides, and is None only
+    for a cross join.
     """
 
     kind: str
     left: Relation
     right: Relation
     condition: Expression | None
-    #: How many rows the planner expects of each side: the smaller one is built into the hash table.
+    #: The estimated row counts of the two sides. The hash table is built from the smaller one.
     likely_rows: tuple[float, float] | None = None
-    #: The equalities name a key of one side, so there are no more pairs than the other has rows.
+    #: True if the equalities cover a unique key of one side, so the join has no more pairs than the other side has
+    #: rows.
     follows_key: bool = False
 
     @property
     def builds_right(self) -> bool:
+        """True if the right side is estimated to be smaller, and is therefore the build side of the hash join."""
         return self.likely_rows is not None and self.likely_rows[1] < self.likely_rows[0]
 
 
 class Apply(msgspec.Struct, frozen=True, tag_field="$", tag="app", kw_only=True):
-    """A subquery: the left columns plus column ``id``, which says something about ``right`` for each left row.
+    """Evaluates the subquery ``right`` for each row of ``left``, and appends the result as column ``id``.
 
-    ``kind`` and the value of the new column:
+    The value of the new column depends on ``kind``:
+    - ``scalar``: the single value of the subquery's single row; NULL if it has no row, and CardinalityViolation if it
+      has several.
+    - ``exists``: true if the subquery has a row.
+    - ``any`` and ``all``: ``operand <operator> ANY (subquery)`` or the same with ALL, in three-valued logic. IN is
+      ``any`` with ``op_=``, and NOT IN is ``op_not`` of that.
+    - ``array``: an array of the values of the subquery's only column, in the subquery's order.
 
-    * ``scalar``: the only value of right's only row; NULL if there is none; CardinalityViolation if there are more.
-    * ``exists``: boolean, whether right has a row.
-    * ``any`` / ``all``: boolean in three-valued logic, ``operand <operator> ANY (right's only column)``; IN is
-      ``any`` with ``op_=``, NOT IN is ``op_not`` of that.
-    * ``array``: all values of right's only column, in right's order, as an array.
-
-    ``right`` may name columns of ``left`` as OuterColumn (a correlated subquery).
+    A correlated subquery refers to columns of ``left`` as OuterColumn.
     """
 
     kind: str
@@ -291,7 +310,9 @@ class Sort(msgspec.Struct, frozen=True, tag_field="$", tag="sort"):
 
 
 class Limit(msgspec.Struct, frozen=True, tag_field="$", tag="lim"):
-    """``count`` and ``offset`` are expressions without columns (literals, parameters); NULL means none."""
+    """Applies LIMIT and OFFSET. Both are expressions without column references (literals, parameters);
+    NULL means none.
+    """
 
     child: Relation
     count: Expression | None
@@ -299,7 +320,10 @@ class Limit(msgspec.Struct, frozen=True, tag_field="$", tag="lim"):
 
 
 class SetOperation(msgspec.Struct, frozen=True, tag_field="$", tag="set", kw_only=True):
-    """``kind``: union_all, union, intersect, except. Children's columns match ``columns`` by position and type."""
+    """A set operation. ``kind`` is union_all, union, intersect or except.
+
+    The columns of each child match ``columns`` by position and type.
+    """
 
     kind: str
     children: tuple[Relation, ...]
@@ -307,7 +331,7 @@ class SetOperation(msgspec.Struct, frozen=True, tag_field="$", tag="set", kw_onl
 
 
 class RecursiveQuery(msgspec.Struct, frozen=True, tag_field="$", tag="rec", kw_only=True):
-    """WITH RECURSIVE: ``base``, then ``step`` over what came last (RecursiveReference) until nothing comes."""
+    """A WITH RECURSIVE query: evaluates ``base``, then repeats ``step`` on the newest rows until it returns none."""
 
     name: str
     base: Relation
@@ -317,14 +341,14 @@ class RecursiveQuery(msgspec.Struct, frozen=True, tag_field="$", tag="rec", kw_o
 
 
 class RecursiveReference(msgspec.Struct, frozen=True, tag_field="$", tag="ref"):
-    """In the step of a RecursiveQuery: the rows of the last round."""
+    """The rows of the previous iteration, inside the step of a RecursiveQuery."""
 
     name: str
     columns: tuple[OutputColumn, ...]
 
 
 class ExchangeInput(msgspec.Struct, frozen=True, tag_field="$", tag="ex"):
-    """Physical plans only: the rows another phase sends here."""
+    """The rows that another phase sends to this one. It occurs only in physical plans."""
 
     phase: int
     columns: tuple[OutputColumn, ...]
@@ -356,7 +380,7 @@ Relation = (
 
 
 def children(relation: Relation) -> tuple[Relation, ...]:
-    """The operators directly below, left to right."""
+    """Return the direct inputs of an operator, from left to right."""
     match relation:
         case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
             return ()
@@ -375,7 +399,7 @@ def children(relation: Relation) -> tuple[Relation, ...]:
 
 
 def with_children(relation: Relation, new: Sequence[Relation]) -> Relation:
-    """The operator over other children; itself if they are the same objects."""
+    """Return a copy of the operator with new children, or the operator itself if they are the same objects."""
     if all(map(operator.is_, children(relation), new)):
         return relation
     match relation:
@@ -396,7 +420,7 @@ def with_children(relation: Relation, new: Sequence[Relation]) -> Relation:
 
 
 def output_columns(relation: Relation) -> tuple[OutputColumn, ...]:
-    """The columns of the operator, in order."""
+    """Return the output columns of an operator, in order."""
     match relation:
         case Scan() | KeyRead() | SystemScan():
             return tuple(OutputColumn(c.id, c.name, c.type) for c in relation.columns)

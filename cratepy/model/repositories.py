@@ -1,7 +1,8 @@
-"""Repositories: where snapshots are kept, and the settings that each type has.
+"""Defines snapshot repositories and the settings of each repository type.
 
-Names, defaults and required settings are CrateDB's (docs: sql/statements/create-repository). Values are kept in canonical form: sizes in
-bytes, times in milliseconds. Secrets are never shown: neither by a table nor by whoever prints a repository.
+The names, defaults and required settings are CrateDB's (docs: sql/statements/create-repository). Values are stored in
+canonical form: sizes in bytes, times in milliseconds. Secrets never appear in a system table or in a repository's
+``repr``.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from cratepy.model.schema import SettingValue
 
 #: Shown instead of a secret, as in CrateDB.
 MASKED: Final = "[xxxxx]"
-#: Who has named the host of an outgoing connection; ``execution.outside`` says which addresses each may reach.
+#: The kind of user who specified the host of an outgoing connection. ``execution.outside`` decides what each may reach.
 Authority = Literal["user", "administrator", "superuser"]
 #: The settings that decide where a repository's requests, and so its credentials, are sent.
 ADDRESS_SETTINGS: Final = frozenset(
@@ -25,12 +26,12 @@ ADDRESS_SETTINGS: Final = frozenset(
 
 
 class RepositorySetting(msgspec.Struct, frozen=True, kw_only=True):
-    """``kind``: text, boolean, integer, size, time, or the allowed words."""
+    """The declaration of a repository setting. ``kind`` is text, boolean, integer, size, time, or the allowed words."""
 
     kind: str | tuple[str, ...] = "text"
     is_required: bool = False
     is_secret: bool = False
-    #: Whether it changes anything here; others are taken, and told of by a warning.
+    #: False for a setting that is accepted only for compatibility. Using it gives a warning.
     has_effect: bool = True
 
 
@@ -53,7 +54,7 @@ _WRITABLE: Final = {
 }
 _ENCRYPTED: Final = {"server_side_encryption": _BOOLEAN}
 
-#: Type → setting → what it takes.
+#: The settings of each repository type, by name.
 REPOSITORY_TYPES: Final[Mapping[str, Mapping[str, RepositorySetting]]] = {
     "fs": {**_WRITABLE, "location": _REQUIRED},
     "s3": {
@@ -108,17 +109,18 @@ REPOSITORY_TYPES: Final[Mapping[str, Mapping[str, RepositorySetting]]] = {
 
 
 class Repository(msgspec.Struct, frozen=True, kw_only=True):
-    """A place for snapshots, by the settings that were given."""
+    """A registered snapshot repository, with the settings that were given explicitly."""
 
     name: str
     type: str
     settings: dict[str, SettingValue] = {}
-    #: Who has given its address. Repositories of earlier versions have none recorded, and keep what they could reach.
+    #: The kind of user who set the address. Repositories from earlier versions have no record of it and keep their
+    #: access.
     named_by: Authority = "superuser"
 
     @property
     def shown_settings(self) -> dict[str, SettingValue]:
-        """The settings without secrets."""
+        """The settings with their secrets masked, for display."""
         known = REPOSITORY_TYPES[self.type]
         shown = {name: MASKED if known[name].is_secret else value for name, value in self.settings.items()}
         return shown | {name: masked(str(shown[name])) for name in ("endpoint", "url") if name in shown}
@@ -129,10 +131,10 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def secrets(self) -> list[str]:
-        """The texts that nobody may read."""
+        """The values of the secret settings, which must never be shown."""
         known = REPOSITORY_TYPES[self.type]
         return [str(value) for name, value in self.settings.items() if known[name].is_secret and value]
 
     def __repr__(self) -> str:
-        """For logs: without secrets."""
+        """Return a description without secrets, for logs."""
         return f"Repository(name={self.name!r}, type={self.type!r}, settings={self.shown_settings!r})"

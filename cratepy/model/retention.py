@@ -1,4 +1,4 @@
-"""The table settings ``retention.*``: after what time rows go, and partitions become read-only."""
+"""Parses the table settings ``retention.*``, which say when rows are deleted and when partitions become read-only."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PERIOD: Final = "retention.period"
 READ_ONLY_AFTER: Final = "retention.read_only_after"
 
 _DAY_S: Final = 86_400
-#: Months and years at their longest: nothing goes before its time.
+#: Months and years have their maximum length, so that nothing is deleted early.
 _UNIT_S: Final = {
     "second": 1,
     "minute": 60,
@@ -24,13 +24,16 @@ _UNIT_S: Final = {
     "month": 31 * _DAY_S,
     "year": 366 * _DAY_S,
 }
-#: The unit is spelled out: neither ``30`` nor ``6m`` may delete what was to stay for days or months.
+#: The unit must be spelled out, so that ``30`` or ``6m`` cannot delete rows that were meant to stay for days or months.
 _AGE: Final = re.compile(rf"\s*([1-9][0-9]{{0,4}})\s*({'|'.join(_UNIT_S)})s?\s*", re.IGNORECASE | re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """Ages in milliseconds, by the time in ``column``; None: never."""
+    """The ages, measured by the timestamp in ``column``, at which rows expire and become read-only.
+
+    None means never.
+    """
 
     column: ColumnDefinition
     period_ms: int | None
@@ -38,7 +41,10 @@ class RetentionPolicy:
 
 
 def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
-    """None if the table has none. Raises SQLParseError if its settings make no sense, or not with its columns."""
+    """Return the table's retention policy, or None if it has none.
+
+    Raises SQLParseError if the settings are invalid or do not fit the table's columns.
+    """
     period_ms, read_only_after_ms = _age_ms(table, PERIOD), _age_ms(table, READ_ONLY_AFTER)
     if (period_ms is None and read_only_after_ms is None) or not table.is_relation:
         return None
@@ -56,6 +62,7 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
 
 
 def _age_ms(table: TableDefinition, name: str) -> int | None:
+    """Parse a retention setting such as ``'30 days'`` into milliseconds. Return None if it is not set."""
     value = table.settings.get(name)
     if value is None:
         return None

@@ -1,9 +1,11 @@
-"""Users, roles and their privileges: what the cluster state holds of them, and the rule that says what somebody may do.
+"""Defines users, roles and privileges as the cluster state stores them, and decides what a user may do.
 
-A *role* holds privileges and can be granted; a *user* is a role that may log in. A privilege is a permission on the cluster, a schema,
-or a table or view of it, and is either granted or denied. The rule is CrateDB's: of the privileges of one role the one on the
-narrowest object counts; a role that has none is looked up in the roles granted to it, where one that denies beats all that grant.
-The superuser may do everything and is in no list.
+A *role* holds privileges and can be granted to other roles; a *user* is a role that may log in. A privilege grants or
+denies a permission on the cluster, a schema, a table or a view.
+
+The rule is CrateDB's. Among one role's privileges, the one on the most specific object decides. If the role has none,
+the roles granted to it decide, and a denial by any of them overrides all grants. The superuser may do everything and is
+not stored.
 """
 
 from __future__ import annotations
@@ -18,17 +20,18 @@ from cratepy.model.names import SUPERUSER, RelationName
 from cratepy.model.schema import SettingValue
 from cratepy.model.temporary import belongs_to, is_temporary
 
-#: Queries; changes of rows; tables, views and the like; administration.
+#: DQL allows queries, DML changes of rows, DDL changes of tables, views and similar objects, and AL administration.
 Permission = Literal["DQL", "DML", "DDL", "AL", "FILES", "PYTHON"]
 PERMISSIONS: Final[tuple[Permission, ...]] = ("DQL", "DML", "DDL", "AL")
-#: To read the nodes' files and fetch addresses; to write functions in Python. They hold for the cluster, and ALL does not give them.
+#: FILES allows reading the nodes' files and fetching URLs; PYTHON allows writing functions in Python. Both apply to the
+#: whole cluster, and ALL does not include them.
 NODE_PERMISSIONS: Final[tuple[Permission, ...]] = ("FILES", "PYTHON")
-#: Schemas that everybody may read: they show to each what it may know of.
+#: Schemas that every user may read. Their rows are filtered by the user's privileges.
 OPEN_SCHEMAS: Final = frozenset({"information_schema", "pg_catalog"})
 
 
 class Securable(msgspec.Struct, frozen=True, gc=False, array_like=True, order=True):
-    """What a privilege is about: the cluster (no names), a schema, or a relation of it."""
+    """The object of a privilege: the cluster (both names empty), a schema, or a table or view."""
 
     schema: str = ""
     relation: str = ""
@@ -42,12 +45,12 @@ class Securable(msgspec.Struct, frozen=True, gc=False, array_like=True, order=Tr
 
     @property
     def ident(self) -> str | None:
-        """As ``sys.privileges`` names it."""
+        """The object's name in ``sys.privileges``, or None for the cluster."""
         return f"{self.schema}.{self.relation}" if self.relation else self.schema or None
 
 
 class Privilege(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """``grantor`` is the user who gave or denied it."""
+    """A permission that the user ``grantor`` has granted or denied on an object."""
 
     permission: Permission
     on: Securable
@@ -56,7 +59,7 @@ class Privilege(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def key(self) -> tuple[str, str, str]:
-        """Of two privileges with the same key the later one counts."""
+        """The permission and the object. A later privilege replaces an earlier one with the same key."""
         return self.permission, self.on.schema, self.on.relation
 
 
@@ -66,7 +69,7 @@ class GrantedRole(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class JwtIdentity(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Who the user is to an issuer of tokens."""
+    """A user's identity at an issuer of JSON Web Tokens."""
 
     iss: str
     username: str
@@ -74,30 +77,32 @@ class JwtIdentity(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class Role(msgspec.Struct, frozen=True, kw_only=True):
-    """``password`` is a SCRAM verifier as PostgreSQL writes it: nobody can log in with what it says."""
+    """A user or role. ``password`` is a SCRAM verifier in PostgreSQL's format, which cannot be used to log in."""
 
     name: str
     is_user: bool
     password: str | None = None
     jwt: JwtIdentity | None = None
-    #: Session settings that hold from the login on.
+    #: Session settings that apply from login.
     settings: dict[str, SettingValue] = {}
     granted: tuple[GrantedRole, ...] = ()
     privileges: tuple[Privilege, ...] = ()
 
 
 class Access:
-    """What one user may do, by the roles of one cluster state."""
+    """Checks the privileges of one user against the roles of one cluster state."""
 
     def __init__(self, roles: Mapping[str, Role], user: str) -> None:
         self.user = user
         self.is_superuser = user == SUPERUSER
         self._roles = roles
-        #: Of each role: by the key of a privilege, whether it is granted.
+        #: A cache by role name: for each privilege key, True if it is granted and False if it is denied.
         self._known: dict[str, dict[tuple[str, str, str], bool]] = {}
 
     def may(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
-        """Whether the user has the permission on the relation, the schema, or without names the cluster."""
+        """Return True if the user has the permission on the relation, on the schema, or (without names)
+        on the cluster.
+        """
         if self.is_superuser or (permission == "DQL" and schema in OPEN_SCHEMAS):
             return True
         if is_temporary(schema):
@@ -105,11 +110,14 @@ class Access:
         return self._answer(self.user, permission, schema, relation) is True
 
     def is_denied(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
-        """Returns whether a DENY decides the permission there, as opposed to a GRANT or to no privilege at all."""
+        """Return True if a DENY decides the permission on this object, as opposed to a GRANT or no privilege at all."""
         return not is_temporary(schema) and self._answer(self.user, permission, schema, relation) is False
 
     def sees(self, schema: str, relation: str = "") -> bool:
-        """Whether the user has any permission there, or for a schema on anything in it: what is not seen does not exist."""
+        """Return True if the user has any permission on the object or, for a schema, on anything in it.
+
+        An object that the user cannot see is reported as not existing.
+        """
         if self.is_superuser or schema in OPEN_SCHEMAS:
             return True
         if any(self.may(permission, schema, relation) for permission in PERMISSIONS):
@@ -117,7 +125,10 @@ class Access:
         return not relation and schema in self._schemas_of_relations
 
     def require(self, permission: Permission, schema: str = "", relation: str = "") -> None:
-        """Raises MissingPrivilege; SchemaUnknown or RelationUnknown if the user may not even know of it."""
+        """Raise MissingPrivilege unless the user has the permission on the object.
+
+        If the user cannot even see the object, this raises SchemaUnknown or RelationUnknown instead.
+        """
         if self.may(permission, schema, relation):
             return
         if schema and not self.sees(schema, relation):
@@ -127,7 +138,7 @@ class Access:
         raise MissingPrivilege(f"Missing '{permission}' privilege for user '{self.user}'")
 
     def roles(self) -> list[str]:
-        """The user and all roles granted to it, directly or not, in order."""
+        """Return the names of the user and of all roles granted to it, directly or indirectly."""
         found: dict[str, None] = {self.user: None}
         waiting = [self.user]
         while waiting:
@@ -140,7 +151,7 @@ class Access:
 
     @property
     def _schemas_of_relations(self) -> set[str]:
-        """Schemas in which the user has a privilege on some relation."""
+        """The schemas in which the user has been granted a privilege on some relation."""
         return {
             privilege.on.schema
             for name in self.roles()
@@ -150,7 +161,11 @@ class Access:
         }
 
     def _answer(self, name: str, permission: Permission, schema: str, relation: str) -> bool | None:
-        """What the role says: granted, denied, or nothing (None)."""
+        """Return True if the named role is granted the permission, False if it is denied, and None if no privilege
+        applies.
+
+        Roles that are granted to it are included.
+        """
         role = self._roles.get(name)
         if role is None:
             return None

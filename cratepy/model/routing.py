@@ -1,14 +1,14 @@
-"""From a row's key to its document id, and from the id (or the CLUSTERED BY value) to its shard.
+"""Computes a row's document id from its primary key, and its shard from the id or the CLUSTERED BY value.
 
-Key values enter, ``_id`` texts and shard numbers leave. It is in the floor because writers, readers by key and the
-planner must agree to the bit, on every node and for ever: a row written under another id or into another shard is lost.
+Writers, reads by key and the planner must compute exactly the same results, on every node and in every version: a row
+written under another id or to another shard is lost.
+- With one primary key column, ``_id`` is the value as a string. With several, it is the Base64 of ``vint(count)``
+  followed by ``vint(length)`` and the UTF-8 bytes of each value; the CLUSTERED BY value comes first and the others in
+  key order. Without a primary key, it is 20 generated characters.
+- shard = floorMod(murmur3_x86_32(routing as UTF-16LE, seed 0), routing_shards) / (routing_shards / shards), where
+  routing is the CLUSTERED BY value as a string, or ``_id`` if there is no such column or it is NULL.
 
-* One primary key column: ``_id`` is the value's text. Several: Base64 of ``vint(count)`` and, per value,
-  ``vint(length)`` and UTF-8 bytes; the CLUSTERED BY value first, the others in key order. None: 20 random characters.
-* shard = floorMod(murmur3_x86_32(routing as UTF-16LE, seed 0), routing_shards) / (routing_shards / shards), where
-  routing is the text of the CLUSTERED BY value, or ``_id`` if there is no such column or it is NULL.
-
-Source: CrateDB's ``Id`` and ``OperationRouting``, Elasticsearch's ``Murmur3HashFunction``.
+Sources: CrateDB's ``Id`` and ``OperationRouting``, and Elasticsearch's ``Murmur3HashFunction``.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from cratepy.model.types import DataType
 _VECTOR_ROWS_MIN: Final = 256
 
 
-# --- texts of key values ---------------------------------------------------------------------------------------------
+# --- key values as strings -------------------------------------------------------------------------------------------
 
 
 def key_text(value: Any, data_type: DataType) -> str:
-    """The text of a key value (not NULL), as a cast to text gives it."""
+    """Return a non-NULL key value as the string that a cast to text gives."""
     if isinstance(value, str):
         return value
     if isinstance(value, bool):
@@ -48,7 +48,9 @@ def key_text(value: Any, data_type: DataType) -> str:
 
 
 def _float_text(value: float, *, single: bool) -> str:
-    """Java's Double.toString / Float.toString: shortest digits, scientific outside 10^-3 … 10^7."""
+    """Format a float like Java's Double.toString or Float.toString: shortest digits, scientific
+    outside 10^-3 … 10^7.
+    """
     if value != value:
         return "NaN"
     if value in (float("inf"), float("-inf")):
@@ -64,13 +66,13 @@ def _float_text(value: float, *, single: bool) -> str:
 
 
 def key_texts(array: pa.Array, data_type: DataType) -> list[str]:
-    """The texts of a column without NULLs; :func:`key_text` of each value."""
+    """Return :func:`key_text` of each value in an Arrow array without NULLs."""
     texts: list[str] = key_array(array, data_type).to_pylist()
     return texts
 
 
 def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
-    """The texts of a column as an Arrow array; NULL where the column is."""
+    """Convert a column of key values to an Arrow array of key strings. NULLs stay NULL."""
     if data_type.is_integer:
         return array.cast(pa.string())
     if data_type.is_timestamp:
@@ -85,7 +87,9 @@ def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
 
 
 def vint(number: int) -> bytes:
-    """Seven bits a byte, lowest first, high bit set on all but the last."""
+    """Encode a variable-length integer: seven bits per byte, lowest first, with the high bit set on all but the last
+    byte.
+    """
     parts = bytearray()
     while number >= 0x80:
         parts.append(number & 0x7F | 0x80)
@@ -95,7 +99,10 @@ def vint(number: int) -> bytes:
 
 
 def composite_id(texts: Sequence[str], clustered_position: int | None) -> str:
-    """The id of a key of several columns; ``clustered_position`` is the CLUSTERED BY column's place in the key."""
+    """Return the ``_id`` for a multi-column primary key.
+
+    ``clustered_position`` is the CLUSTERED BY column's index in it.
+    """
     ordered = list(texts)
     if clustered_position:
         ordered.insert(0, ordered.pop(clustered_position))
@@ -108,14 +115,14 @@ def composite_id(texts: Sequence[str], clustered_position: int | None) -> str:
 
 
 def clustered_position(definition: TableDefinition) -> int | None:
-    """Where the CLUSTERED BY column stands in the primary key, or None."""
+    """Return the index of the CLUSTERED BY column in the primary key, or None if it is not part of it."""
     if definition.clustered_by in definition.primary_key:
         return definition.primary_key.index(definition.clustered_by)
     return None
 
 
 def document_id(values: Sequence[Any], definition: TableDefinition) -> str:
-    """``_id`` of the row with these primary key values (in key order, none NULL)."""
+    """Return the ``_id`` of the row with these primary key values, which are in key order and not NULL."""
     key = definition.primary_key
     assert key
     assert len(values) == len(key)
@@ -125,7 +132,7 @@ def document_id(values: Sequence[Any], definition: TableDefinition) -> str:
 
 
 def document_ids(columns: Sequence[pa.Array], definition: TableDefinition) -> list[str]:
-    """``_id`` of every row; ``columns`` are the primary key's, in key order, without NULLs."""
+    """Return the ``_id`` of every row, given the primary key columns in key order and without NULLs."""
     key = definition.primary_key
     assert key
     assert len(columns) == len(key)
@@ -138,17 +145,19 @@ def document_ids(columns: Sequence[pa.Array], definition: TableDefinition) -> li
 
 
 class IdMaker:
-    """Ids for rows without a primary key: 72 random bits of this process and a counter, as 20 base64url characters."""
+    """Generates ids for rows without a primary key: 72 random bits per process plus a counter, as 20 base64url
+    characters.
+    """
 
     def __init__(self, clock: Clock) -> None:
         seed = bytes.fromhex(clock.new_id().replace("-", ""))
-        # Bits 48-51 and 64-65 of a UUID are fixed; the ends are random.
+        # Bits 48-51 and 64-65 of a UUID are fixed, so use the random bytes at both ends.
         self._prefix = base64.urlsafe_b64encode(seed[:6] + seed[-3:]).decode()
         self._next = int.from_bytes(seed[9:13], "big")
         self._lock = threading.Lock()
 
     def take(self, count: int) -> list[str]:
-        """That many new ids; from any thread."""
+        """Return ``count`` new ids. Any thread may call this."""
         with self._lock:
             first = self._next
             self._next += count
@@ -164,24 +173,24 @@ class IdMaker:
 
 
 def routing_shards_of(shards: int) -> int:
-    """Room to double the number of shards up to 1,024, as in CrateDB."""
+    """Return the default number of routing shards, which lets the shard count double up to 1,024, as in CrateDB."""
     bits = (shards - 1).bit_length()
     return shards << max(1, 10 - bits)
 
 
 def routing_hash(routing: str) -> int:
-    """Murmur3 of the routing text, as a signed 32-bit number."""
+    """Return the murmur3 hash of a routing value as a signed 32-bit integer."""
     return mmh3.hash(routing.encode("utf-16-le"), 0)
 
 
 def shard_of(routing: str, definition: TableDefinition) -> int:
-    """The shard of a row with this routing text."""
+    """Return the number of the shard that holds rows with this routing value."""
     factor = definition.routing_shards // definition.shards
     return mmh3.hash(routing.encode("utf-16-le"), 0) % definition.routing_shards // factor
 
 
 def shard_router(definition: TableDefinition) -> Callable[[str], int]:
-    """:func:`shard_of` with the table's numbers bound, for the paths that count microseconds."""
+    """Return a function that maps a routing value to its shard: :func:`shard_of`, bound to one table for hot paths."""
     routing_shards = definition.routing_shards
     factor = routing_shards // definition.shards
     if definition.shards == 1:
@@ -192,7 +201,7 @@ def shard_router(definition: TableDefinition) -> Callable[[str], int]:
 def shards_of(
     routings: Sequence[str] | pa.StringArray, definition: TableDefinition
 ) -> np.ndarray[Any, np.dtype[np.int64]]:
-    """The shard of every row."""
+    """Return the shard number for each routing value."""
     count = len(routings)
     if definition.shards == 1:
         return np.zeros(count, dtype=np.int64)
@@ -201,7 +210,9 @@ def shards_of(
 
 
 def routing_column(definition: TableDefinition) -> KeyPart | None:
-    """The CLUSTERED BY column; None if rows are routed by ``_id``, as they are when the key is that column alone."""
+    """Return the CLUSTERED BY column, or None if rows are routed by ``_id``, as they are when it is the whole primary
+    key.
+    """
     name = definition.clustered_by
     if name is None or name == "_id" or definition.primary_key == (name,):
         return None
@@ -209,7 +220,10 @@ def routing_column(definition: TableDefinition) -> KeyPart | None:
 
 
 def possible_shards(ids: Sequence[str], definition: TableDefinition) -> tuple[list[int], list[int]]:
-    """Where the rows of these ids may be, as positions in ``ids`` and a shard for each: all shards if an id does not tell."""
+    """Return the shards that may hold each id, as two parallel lists: indexes into ``ids``, and shard numbers.
+
+    If the table is not routed by ``_id``, each id is paired with every shard.
+    """
     if routing_column(definition) is None:
         return list(range(len(ids))), shards_of(ids, definition).tolist()
     count = definition.shards
@@ -217,14 +231,17 @@ def possible_shards(ids: Sequence[str], definition: TableDefinition) -> tuple[li
 
 
 def routing_hashes(routings: Sequence[str] | pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]]:
-    """:func:`routing_hash` of every text."""
+    """Return :func:`routing_hash` of each routing value."""
     if isinstance(routings, pa.Array) or len(routings) >= _VECTOR_ROWS_MIN:
         return hashes_of_texts(routings if isinstance(routings, pa.Array) else pa.array(routings, pa.string()))
     return np.fromiter((mmh3.hash(text.encode("utf-16-le"), 0) for text in routings), np.int64, len(routings))
 
 
 def texts_of_id(row_id: str, definition: TableDefinition) -> list[str]:
-    """The texts of a primary key's values, in key order, from the ``_id`` made of them. Raises ValueError if it is none."""
+    """Decode an ``_id`` to the strings of its primary key values, in key order.
+
+    Raises ValueError if it is malformed.
+    """
     key = definition.primary_key
     if len(key) == 1:
         return [row_id]
@@ -244,7 +261,7 @@ def texts_of_id(row_id: str, definition: TableDefinition) -> list[str]:
 
 
 def _read_vint(data: bytes, place: int) -> tuple[int, int]:
-    """The number that begins there, and what stands behind it."""
+    """Decode the variable-length integer at ``offset``, and return it with the offset that follows it."""
     number = shift = 0
     while place < len(data):
         byte = data[place]
@@ -253,4 +270,4 @@ def _read_vint(data: bytes, place: int) -> tuple[int, int]:
         shift += 7
         if byte < 0x80:
             return number, place
-    raise ValueError("a number without an end")
+    raise ValueError("the id ends in the middle of a variable-length integer")

@@ -1,7 +1,7 @@
-"""Schema of tables: what ``cluster`` publishes, ``sql`` plans with and ``storage`` obeys.
+"""Defines tables, columns and views, which ``cluster`` publishes, ``sql`` plans with and ``storage`` stores.
 
-Expressions in a schema (defaults, generated columns, checks) are kept as SQL text and analyzed where they are used: the
-text is what SHOW CREATE TABLE prints, and it survives a change of the expression classes.
+Expressions in a schema (defaults, generated columns, checks) are kept as SQL text and analyzed where they are used.
+SHOW CREATE TABLE prints that text, and it stays valid when the expression classes change.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
 
 
 class SequenceOptions(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Which numbers a sequence gives."""
+    """The type, start, increment and range of a sequence's values."""
 
     type: DataType
     start: int
@@ -38,7 +38,7 @@ class SequenceOptions(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class Identity(msgspec.Struct, frozen=True, gc=False):
-    """A column's own sequence. ``kind``: ``serial``, ``by default`` or ``always``."""
+    """The sequence that belongs to a column. ``kind`` is ``serial``, ``by default`` or ``always``."""
 
     kind: str
     options: SequenceOptions
@@ -47,22 +47,22 @@ class Identity(msgspec.Struct, frozen=True, gc=False):
 class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """A top-level column. Sub-columns of an object column are the fields of its type."""
 
-    #: Stable id, unique in the table and never used again; the physical name of the column on disk is ``c<oid>``.
+    #: A stable id, unique in the table and never reused. The column's physical name on disk is ``c<oid>``.
     oid: int
     name: str
     type: DataType
     is_nullable: bool = True
     default_sql: str | None = None
     generated_sql: str | None = None
-    #: The generated expression as output names show expressions: ``(a + 1)``. It is what catalogs and errors tell.
+    #: The generated expression in display form, such as ``(a + 1)``, for catalogs and error messages.
     generated_shown: str | None = None
-    #: ``plain`` (default), ``off``, ``fulltext``, or of a geo_shape the tree that was asked for.
+    #: ``plain`` (default), ``off``, ``fulltext``, or for a geo_shape the requested kind of tree.
     index: str = "plain"
     analyzer: str | None = None
-    #: Options of the tree, as SHOW CREATE TABLE prints them.
+    #: The options of a geo_shape's tree, as SHOW CREATE TABLE prints them.
     index_options: tuple[tuple[str, str], ...] = ()
     has_columnstore: bool = True
-    #: The type was guessed from values, so it never changes one. See :mod:`cratepy.model.guesses`.
+    #: True if the type was guessed from values, so it must never alter a value. See :mod:`cratepy.model.guesses`.
     is_guessed: bool = False
     #: The keys of its objects whose types were guessed.
     guessed_keys: tuple[Keys, ...] = ()
@@ -78,24 +78,25 @@ class CheckConstraint(msgspec.Struct, frozen=True, gc=False):
 
 
 class PartDefault(msgspec.Struct, frozen=True, gc=False):
-    """The DEFAULT of a part of an object column: where the object is there and does not name the part."""
+    """The DEFAULT of a sub-column. It applies when the enclosing object is present and lacks the key."""
 
     path: str
     sql: str
 
 
 class Partition(msgspec.Struct, frozen=True, gc=False):
-    """Which rows a partition has: those of the table with these values in its PARTITIONED BY columns, as key texts."""
+    """Identifies a partition by its table and the values of the PARTITIONED BY columns, as key strings."""
 
     table_uuid: str
     values: tuple[str | None, ...]
 
 
 class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """A user table, or a partition of one. ``uuid`` is its identity: a table dropped and created again under its name is another.
+    """The definition of a user table or of a partition.
 
-    A partitioned table has no shards; each of its partitions is an entry of its own with shards, replicas and settings, and
-    without columns: those are the table's (:func:`cratepy.model.partitions.full_definition`).
+    ``uuid`` is its identity: a table that is dropped and created again under the same name is a different table. A
+    partitioned table has no shards. Each partition is a separate entry with its own shards, replicas and settings, but
+    uses the table's columns (:func:`cratepy.model.partitions.full_definition`).
     """
 
     name: RelationName
@@ -110,55 +111,57 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     shards: int = 4
     #: shard = floorMod(murmur3(routing), routing_shards) / (routing_shards / shards)
     routing_shards: int = 4
-    #: ``'0-1'``, ``'2'``, …: as written.
+    #: The number of replicas as written, such as ``'0-1'`` or ``'2'``.
     replicas: str = "0-1"
     column_policy: str = "strict"
     checks: tuple[CheckConstraint, ...] = ()
-    #: Parts of object columns that must not be NULL, and those with a default, by path.
+    #: The paths of the NOT NULL sub-columns, and the sub-columns that have a default.
     required_parts: tuple[str, ...] = ()
     part_defaults: tuple[PartDefault, ...] = ()
     #: Named indexes; a column's own index is in its definition.
     indexes: tuple[IndexDefinition, ...] = ()
-    #: The custom analyzers its indexes use, as they were when the table was made: redefining one changes no table.
+    #: The custom analyzers of its indexes, as they were when the table was created. Redefining one affects no table.
     analyzers: tuple[AnalyzerDefinition, ...] = ()
-    #: Column names; ``shards``, ``replicas`` and ``settings`` are then those of new partitions.
+    #: The partition columns. If there are any, ``shards``, ``replicas`` and ``settings`` apply to new partitions.
     partitioned_by: tuple[str, ...] = ()
-    #: Of a partition only.
+    #: Set only for a partition.
     partition: Partition | None = None
     #: Explicitly given settings only, by CrateDB's names.
     settings: dict[str, SettingValue] = {}
     is_closed: bool = False
-    #: Rises with every change of this definition; a node that sees a higher one than it knows waits for the state.
+    #: Rises with every change of this definition. A node that encounters a higher version waits for the newer state.
     version: int = 1
-    #: While it is restored: where its first primaries get their rows. Without it they begin empty.
+    #: During a restore, the source of the first primaries' rows. Without it they start empty.
     restored_from: RestoreSource | None = None
     #: The oid of the next new column; 0 until the master has given oids to the first columns.
     next_column_oid: int = 0
-    #: Columns and sub-columns in the order they came, by path, if that is not the order of :func:`column_paths`: a part that
-    #: is added later comes last. It is what clients see as ordinal positions, and nothing else.
+    #: The paths of columns and sub-columns in order of creation, if that differs from :func:`column_paths`; a
+    #: sub-column that is added later comes last. This determines only the ordinal positions that clients see.
     ordinals: tuple[str, ...] = ()
-    #: Of a mirror: where its rows come from.
+    #: For a mirror, the source of its rows.
     mirror_of: MirrorSource | None = None
     resize: Resize | None = None
-    #: The last ``limits.FORMER_IDENTITIES_KEPT``, the newest at the end.
+    #: Its identities before resizes: the last ``limits.FORMER_IDENTITIES_KEPT``, with the newest at the end.
     formerly: tuple[FormerIdentity, ...] = ()
-    #: Whether a publication has it.
+    #: True if a publication includes the table.
     is_published: bool = False
     comment: str = ""
 
     @property
     def is_hidden(self) -> bool:
-        """Whether it is the mirror of a resize: no statement knows of it before it takes the place of its source."""
+        """True if this is the target of a running resize, which statements cannot see until it replaces its source."""
         return self.mirror_of is not None and not self.mirror_of.subscription
 
     @property
     def is_relation(self) -> bool:
-        """Whether its name means this entry: it is neither a partition nor hidden."""
+        """True if the table name refers to this entry, that is, it is neither a partition nor a hidden
+        resize target.
+        """
         return self.partition is None and not self.is_hidden
 
     @property
     def is_lasting(self) -> bool:
-        """Whether snapshots and publications of all tables have it."""
+        """True for a visible, non-temporary table, which snapshots and publications of all tables include."""
         return self.is_relation and not is_temporary(self.name.schema)
 
     @property
@@ -167,21 +170,24 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
 
     @property
     def is_sealed(self) -> bool:
-        """Whether writes and reads by key wait, because shards of another number are about to take over."""
+        """True if writes and reads by key must wait because a resize is about to replace the shards."""
         return self.resize is not None and self.resize.is_sealed
 
     @property
     def subscription(self) -> str:
-        """The name of the subscription that writes it; empty if users do."""
+        """The name of the subscription that writes to this table, or empty if users do."""
         return "" if self.mirror_of is None else self.mirror_of.subscription
 
     @property
     def uuids(self) -> tuple[str, ...]:
-        """Its own, and those it had before it was resized."""
+        """The current uuid, followed by those from before resizes."""
         return (self.uuid, *(former.uuid for former in self.formerly))
 
     def detached(self) -> TableDefinition:
-        """Without its ties to other tables, clusters and full disks: what a copy of the table begins with."""
+        """Return a copy of the definition without mirror, resize, publication and restore state or the full-disk block.
+
+        A copy of the table starts with this definition.
+        """
         settings = {name: value for name, value in self.settings.items() if name != FULL_DISK_BLOCK}
         return msgspec.structs.replace(
             self, mirror_of=None, resize=None, formerly=(), is_published=False, restored_from=None, settings=settings
@@ -195,7 +201,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
 
 
 def column_paths(columns: tuple[ColumnDefinition, ...]) -> list[str]:
-    """The paths of all columns and sub-columns (``o['a']['b']``), each column followed by its parts."""
+    """Return the paths of all columns and sub-columns (``o['a']['b']``), each column followed by its sub-columns."""
     found: list[str] = []
 
     def note(path: str, data_type: DataType) -> None:
@@ -211,7 +217,7 @@ def column_paths(columns: tuple[ColumnDefinition, ...]) -> list[str]:
 
 
 def total_columns(columns: tuple[ColumnDefinition, ...]) -> int:
-    """Columns and sub-columns, which is what ``mapping.total_fields.limit`` counts."""
+    """Count the columns and sub-columns, which is what ``mapping.total_fields.limit`` restricts."""
     return sum(1 + _parts(column.type) for column in columns)
 
 
@@ -222,7 +228,7 @@ def _parts(data_type: DataType) -> int:
 
 
 def check_total_columns(definition: TableDefinition) -> None:
-    """Raises SQLParseError if the table has more columns than its setting (default 1,000) allows."""
+    """Raise SQLParseError if the table has more columns than its setting (default 1,000) allows."""
     if total_columns(definition.columns) > allowed_columns(definition):
         raise too_many_columns(definition)
 
@@ -245,22 +251,22 @@ class ViewDefinition(msgspec.Struct, frozen=True, gc=False):
     oid: int
     sql: str
     owner: str
-    #: The search path the text was written under.
+    #: The search path under which the view was defined.
     search_path: tuple[str, ...] = ()
     comment: str = ""
 
 
 def primary_key_name(definition: TableDefinition) -> str:
-    """The name of the primary-key constraint, and of the index clients see behind it."""
+    """Return the name of the primary key constraint, which clients also see as the name of its index."""
     return definition.primary_key_name or f"{definition.name.name}_pkey"
 
 
-#: Analyzers that make one token of the whole text.
+#: The analyzers that turn the whole string into one token.
 WHOLE_TEXT_ANALYZERS: Final = frozenset({"keyword", "plain"})
 
 
 def exact_indexes(definition: TableDefinition) -> tuple[tuple[str, str], ...]:
-    """(column source, index source) of the text columns that have an index of their whole values."""
+    """Return (column source, index source) for each text column that has an index of its whole, untokenized values."""
     found = {
         f"c{column.oid}": f"c{column.oid}"
         for column in definition.columns

@@ -1,10 +1,10 @@
-"""Full-text queries: what MATCH and index-backed filters ask of a shard.
+"""Defines full-text queries, indexes and analyzers.
 
-In: the analyzer (MATCH, equality and prefix filters). Out: ``storage.text``, which turns them into queries of the index.
-They travel in plans, so they are plain data: names of physical index sources, texts and options.
+The SQL analyzer builds the queries from MATCH, equality and prefix filters, and ``storage.text`` runs them on a shard's
+index. They are sent in plans, so they are plain data: index source names, strings and options.
 
-An *index source* is the physical name of something indexed: ``c<oid>`` of a column with INDEX USING fulltext, or of a
-named index (``INDEX name USING fulltext (a, b)``), which has an oid of its own.
+An *index source* is the physical name of something that is indexed: ``c<oid>`` of a column with INDEX USING fulltext,
+or of a named index (``INDEX name USING fulltext (a, b)``), which has its own oid.
 """
 
 from __future__ import annotations
@@ -13,14 +13,17 @@ import msgspec
 
 
 class IndexedSource(msgspec.Struct, frozen=True, cache_hash=True):
-    """An index source and the factor its scores are multiplied with."""
+    """An index source and the boost by which its scores are multiplied."""
 
     source: str
     boost: float = 1.0
 
 
 class MatchQuery(msgspec.Struct, frozen=True, cache_hash=True, tag_field="$", tag="match", kw_only=True):
-    """``MATCH((a 2.0, b), 'words') USING kind WITH (options)``. Options keep CrateDB's names and texts."""
+    """The query for ``MATCH((a 2.0, b), 'words') USING kind WITH (options)``.
+
+    Options have CrateDB's names and values.
+    """
 
     sources: tuple[IndexedSource, ...]
     text: str
@@ -30,14 +33,14 @@ class MatchQuery(msgspec.Struct, frozen=True, cache_hash=True, tag_field="$", ta
 
 
 class TermsQuery(msgspec.Struct, frozen=True, tag_field="$", tag="terms", kw_only=True):
-    """Rows whose indexed text, as a whole (keyword) or as one of its tokens (full text), is one of ``values``."""
+    """Finds rows whose indexed string (keyword index), or one of its tokens (full-text index), is among ``values``."""
 
     source: str
     values: tuple[str, ...]
 
 
 class PrefixQuery(msgspec.Struct, frozen=True, tag_field="$", tag="prefix", kw_only=True):
-    """Rows with a token that starts with ``prefix``."""
+    """Finds rows that have a token starting with ``prefix``."""
 
     source: str
     prefix: str
@@ -60,9 +63,10 @@ class IndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
 
 
 class AnalyzerDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """An analyzer made by CREATE ANALYZER, its parts resolved: names refer to built-in kinds, settings are theirs.
+    """An analyzer defined by CREATE ANALYZER, with its tokenizer and filters resolved to built-in kinds and their
+    settings.
 
-    Values of settings are texts; a list is given as JSON text (``["a", "b"]``), a boolean as ``true`` or ``false``.
+    Setting values are strings: a list is JSON (``["a", "b"]``), and a boolean is ``true`` or ``false``.
     """
 
     name: str
@@ -76,5 +80,5 @@ class AnalyzerDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, om
 
 
 def part_path(base: str, *parts: str) -> str:
-    """The path of a part of an object column: ``o['a']['b']``, quotes in names doubled."""
+    """Return the path of a sub-column, such as ``o['a']['b']``. Quotes in keys are doubled."""
     return base + "".join("['{}']".format(part.replace("'", "''")) for part in parts)

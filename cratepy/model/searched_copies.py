@@ -1,11 +1,12 @@
-"""Which copy of each shard a search reads.
+"""Chooses which copy of each shard a query reads.
 
-In: a table's routing and the node that asks. Out: nodes with their shards. Any started copy will do, because none lacks an
-acknowledged row and all are refreshed together. So a table that is read in no time is read where the statement is, without a
-message if all its shards have a copy there; a large one on as many nodes as possible, each with its part of the work. Nodes that are much
-busier than the others are read only if there is no other copy, or if they ask for a small table themselves: a message would cost them more.
+Any started copy is valid, because each has all acknowledged rows and all are refreshed together. A small table is read
+on the handler node where possible, which needs no message if every shard has a copy there. A large table is spread over
+as many nodes as possible. A node that is much busier than the others is used only if it has the only copy, or if it is
+itself reading a small table, where a message would cost it more.
 
-The choice is the same for every statement of a node until the cluster changes, or other nodes are busy: who asks twice reads the same copies.
+The choice is the same for every statement of a node until the cluster or the set of busy nodes changes, so a repeated
+query reads the same copies.
 """
 
 from __future__ import annotations
@@ -26,12 +27,14 @@ def searched_copies(
     primaries_only: bool = False,
     turn: int = 0,
 ) -> dict[str, list[int]]:
-    """Shards by node, both in order. ``near`` is the node that asks, ``nodes`` are those that may be read, ``busy`` those that rather are not.
+    """Choose a copy of each shard of a table, and return the shard numbers to read by node id, both sorted.
 
-    ``turn`` counts the partitions of a table: the copies of a large one are spread over the nodes in turns, for each partition by itself.
+    ``near`` is the node that runs the query, ``nodes`` are those that may be read, and ``busy`` are those to avoid.
+    ``turn`` differs for each partition, and rotates the choice of nodes from one partition of a large table to the
+    next.
 
-    Of a shard without a started copy the one that its node is opening is chosen: it is worth waiting for. Raises
-    ShardUnavailable naming table and shard if there is none either.
+    If a shard has no started copy, the primary that is being opened is chosen, since it is worth waiting for. Raises
+    ShardUnavailable if there is none.
     """
     chosen: dict[str, list[int]] = {}
 
@@ -51,14 +54,16 @@ def searched_copies(
                 "it has no started primary on a live node"
             )
         choices.append((len(holders), routing.shard, holders))
-    # Shards with one copy first: the others are spread around them.
+    # Assign the shards with the fewest copies first, and spread the others around them.
     for _, shard, holders in sorted(choices):
         chosen.setdefault(min(holders, key=cost), []).append(shard)
     return {node_id: sorted(chosen[node_id]) for node_id in sorted(chosen)}
 
 
 def _holders(routing: ShardRouting, *, primaries_only: bool) -> list[str]:
-    """Nodes with a started copy, the primary's first; else the one that opens it."""
+    """Return the nodes that have a started copy of the shard, primary first, or else the node that is opening the
+    primary.
+    """
     started = [copy for copy in routing.copies if copy.state == "started" and (copy.is_primary or not primaries_only)]
     started.sort(key=lambda copy: not copy.is_primary)
     if not started and routing.opening is not None:

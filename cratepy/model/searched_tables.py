@@ -1,7 +1,6 @@
-"""Which tables a statement searches, so that they can be refreshed before.
+"""Finds the tables that a plan scans, so that they can be refreshed first.
 
-In: a plan. Out: pairs of a table's uuid as statements name it, and that of the table or partition which has the shards. Rows that are
-read by key are not among them: those reads see every write anyway.
+Reads by key are not included, because they see every write without a refresh.
 """
 
 from __future__ import annotations
@@ -26,7 +25,10 @@ from cratepy.model.relations import RowCount
 
 
 def searched_tables(plan: Plan) -> Iterator[tuple[str, str]]:
-    """(table, table or partition) for each that is searched; some may come twice."""
+    """Yield (table uuid, uuid of the table or partition with the shards) for each scan in the plan.
+
+    Pairs may repeat.
+    """
     match plan:
         case QueryPlan():
             yield from _of_query(plan)
@@ -46,7 +48,10 @@ def searched_tables(plan: Plan) -> Iterator[tuple[str, str]]:
 
 
 def is_by_key(plan: Plan) -> bool:
-    """Whether it is one of the small statements that search nothing, told in less time than by :func:`searched_tables`."""
+    """Return True if the plan scans nothing because it only inserts values or accesses rows by key.
+
+    This check is cheaper than :func:`find_scanned_tables`.
+    """
     if type(plan) is InsertPlan:
         return plan.query is None
     query = plan.find if isinstance(plan, UpdatePlan | DeletePlan) else plan
@@ -54,6 +59,7 @@ def is_by_key(plan: Plan) -> bool:
 
 
 def _of_query(plan: QueryPlan) -> Iterator[tuple[str, str]]:
+    """Yield the pairs of :func:`find_scanned_tables` for a query and its subplans."""
     for phase in plan.phases:
         for source in phase.shards:
             yield source.scanned_uuid, source.table_uuid

@@ -1,7 +1,7 @@
-"""Sequences: those of CREATE SEQUENCE, and those of ``serial`` and identity columns.
+"""Defines sequences, both those of CREATE SEQUENCE and those of ``serial`` and identity columns.
 
-The sequence of a column is part of its table's definition, so it is renamed, copied and dropped with the table. How far a sequence has come
-is a :class:`Counter` in the cluster state.
+A column's sequence is part of its table's definition, so it is renamed, copied and dropped with the table. The position
+of a sequence is a :class:`Counter` in the cluster state.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ class SequenceDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, om
     name: RelationName
     oid: int
     options: SequenceOptions
-    #: Oids of the table and the column whose own sequence it is, and their names.
+    #: For a column's sequence, the oids of the table and the column, followed by their names.
     owner: tuple[int, int] | None = None
     table: str = ""
     column: str = ""
 
     @property
     def key(self) -> str:
-        """Of its counter; never used again."""
+        """The key of the sequence's counter in the cluster state. It is never reused."""
         return str(self.oid) if self.owner is None else f"{self.owner[0]}.{self.owner[1]}"
 
     @property
     def guarded_as(self) -> tuple[str, str]:
-        """The schema and relation whose privileges hold for it."""
+        """The schema and relation whose privileges apply to the sequence: its table's if it belongs to a column."""
         return self.name.schema, self.table or self.name.name
 
     @property
@@ -40,14 +40,15 @@ class SequenceDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, om
 
     @property
     def default_sql(self) -> str:
-        """The DEFAULT of a column that takes its numbers."""
+        """The ``nextval(…)`` expression that is the DEFAULT of a column which uses this sequence."""
         return "nextval('{}'::regclass)".format(self.sql_name.replace("'", "''"))
 
 
 class Counter(msgspec.Struct, frozen=True, gc=False):
-    """``last`` is the last number that a node has reserved or, unless ``is_taken``, the first to come.
+    """The position of a sequence. ``last`` is the last value that a node has reserved or, unless ``is_taken``, the next
+    value.
 
-    ``epoch`` rises when somebody sets the counter: nodes give up the ranges that they have reserved before.
+    ``epoch`` rises when the counter is set explicitly, which makes nodes discard the ranges that they reserved earlier.
     """
 
     last: int
@@ -56,6 +57,7 @@ class Counter(msgspec.Struct, frozen=True, gc=False):
 
 
 def own_sequence(table: TableDefinition, column: ColumnDefinition) -> SequenceDefinition:
+    """Return the definition of the sequence that belongs to a ``serial`` or identity column."""
     assert column.identity is not None
     return SequenceDefinition(
         name=RelationName(table.name.schema, f"{table.name.name}_{column.name}_seq"),
@@ -68,11 +70,12 @@ def own_sequence(table: TableDefinition, column: ColumnDefinition) -> SequenceDe
 
 
 def own_sequences(tables: Iterable[TableDefinition]) -> Iterator[SequenceDefinition]:
+    """Yield the sequences of all ``serial`` and identity columns of these tables."""
     for table in tables:
         yield from (own_sequence(table, column) for column in table.columns if column.identity and table.is_relation)
 
 
 def shown_default(table: TableDefinition, column: ColumnDefinition) -> str | None:
-    """The DEFAULT as catalogs tell it."""
+    """Return a column's DEFAULT as the catalogs show it. For a ``serial`` column this is a call of ``nextval``."""
     is_serial = column.identity is not None and column.identity.kind == "serial"
     return own_sequence(table, column).default_sql if is_serial else column.default_sql

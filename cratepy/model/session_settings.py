@@ -1,9 +1,9 @@
-"""Session settings: what SET, SHOW, RESET and pg_settings know, as data.
+"""Lists the session settings that SET, SHOW, RESET and pg_settings know.
 
-``SETTINGS`` are the ones CrateDB lists in pg_settings and SHOW ALL; ``SILENT_SETTINGS`` are PostgreSQL's that clients
-ask for by name and CrateDB does not list, and our own. The session (``server.session_settings``) keeps the values; a value of a
-setting that differs from its default travels in ``StatementContext.settings``, which is how ``current_setting`` and
-pg_settings answer for it.
+``SETTINGS`` are those that CrateDB lists in pg_settings and SHOW ALL. ``SILENT_SETTINGS`` are not listed: PostgreSQL
+settings that clients ask for by name, and our own. The session (``server.session_settings``) keeps the values. A value
+that differs from the default is sent in ``StatementContext.settings``, where ``current_setting`` and pg_settings read
+it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,11 @@ from cratepy.model.access_paths import CLOSED_PATHS
 
 
 class SettingDefinition(msgspec.Struct, frozen=True):
-    """``type`` is pg_settings' vartype: text, boolean, integer or interval. ``default`` is as SHOW prints it."""
+    """The declaration of a session setting.
+
+    ``type`` is the vartype in pg_settings: text, boolean, integer or interval. ``default`` is formatted as SHOW prints
+    it.
+    """
 
     name: str
     default: str | None
@@ -88,7 +92,7 @@ _NAMED: Final = (
         "The maximum duration of any statement before it gets killed. Infinite/disabled if 0",
     ),
 )
-#: CrateDB's optimizer rules. They can be switched, and SHOW tells how; the optimizer here has its own rules.
+#: CrateDB's optimizer rules. They can be set and shown, but the optimizer here has its own rules.
 _OPTIMIZER_RULES: Final = (
     "deduplicate_order",
     "eliminate_cross_join",
@@ -131,6 +135,7 @@ _OPTIMIZER_RULES: Final = (
 
 
 def _rule(name: str) -> SettingDefinition:
+    """Return the declaration of the setting that enables one of CrateDB's optimizer rules."""
     words = "".join(word.capitalize() for word in name.split("_"))
     default = "false" if name == "equi_join_to_lookup_join" else "true"
     return SettingDefinition(
@@ -138,15 +143,15 @@ def _rule(name: str) -> SettingDefinition:
     )
 
 
-#: Searches of a session over PostgreSQL's protocol see what it has written before.
+#: If on, the queries of a PostgreSQL session see the session's earlier writes.
 READ_OWN_WRITES: Final = "read_own_writes"
-#: Bytes that one fragment may take on a node; 0: as the cluster says.
+#: The bytes of memory that one fragment may use on a node. 0 means the cluster's setting.
 OPERATION_LIMIT: Final = "memory.operation_limit"
-#: ``error`` or ``notice``: what becomes of constraints and locks that the cluster cannot enforce.
+#: ``error`` or ``notice``: the response to constraints and locks that the cluster cannot enforce.
 UNENFORCED: Final = "unenforced"
-#: ``crate`` or ``postgres``: whose types some columns of pg_catalog have.
+#: ``crate`` or ``postgres``: the database whose types certain columns of pg_catalog have.
 CATALOG_TYPES: Final = "catalog_types"
-#: In which SQL the session's statements are written: ours, or one that sqlglot reads.
+#: The SQL dialect of the session's statements: ours, or one that sqlglot can read.
 SQL_DIALECT: Final = "sql_dialect"
 SQL_DIALECTS: Final = (
     "crate", "athena", "bigquery", "clickhouse", "databricks", "doris", "duckdb", "hive", "mysql", "oracle", "postgres", "presto",
@@ -156,7 +161,7 @@ SQL_DIALECTS: Final = (
 SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(
     sorted((*_NAMED, *(_rule(name) for name in _OPTIMIZER_RULES)), key=lambda definition: definition.name)
 )
-#: Name → value of settings that are answered by name only: PostgreSQL's, and our own.
+#: The defaults of settings that can be read by name but are not listed: PostgreSQL's, and our own.
 SILENT_SETTINGS: Final[dict[str, str]] = {
     CLOSED_PATHS: "",
     READ_OWN_WRITES: "on",
@@ -187,7 +192,7 @@ SILENT_SETTINGS: Final[dict[str, str]] = {
     "transaction_isolation": "read uncommitted",
     "transaction_read_only": "off",
 }
-#: Of these, what SET refuses.
+#: The unlisted settings that SET may not change.
 READ_ONLY_SILENT: Final = frozenset({"crate_version", "in_hot_standby", "integer_datetimes", "server_encoding"})
 DEFINITIONS: Final[dict[str, SettingDefinition]] = {definition.name: definition for definition in SETTINGS}
 

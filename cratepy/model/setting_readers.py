@@ -1,7 +1,7 @@
-"""Which settings have an effect, and where: setting → the module that reads it.
+"""Maps each setting that has an effect to the module that reads it.
 
-CrateDB's settings are all taken, so that scripts written for it run. One that nothing here reads and that is given another
-value than its default is told of by a warning: see :func:`without_effect`.
+All of CrateDB's settings are accepted, so that scripts written for it run. Giving a non-default value to a setting that
+nothing reads produces a warning: see :func:`find_no_effect_warnings`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ CLUSTER_READERS: Final[Mapping[str, str]] = {
     "indices.recovery.max_bytes_per_sec": "cratepy.execution.replication.recoveries",
     "memory.operation_limit": "cratepy.server.statement_services",
 }
-#: Settings whose last words are free: filters, and values of zones that are not there yet.
+#: Prefixes of settings with a user-chosen suffix: allocation filters, and forced values of awareness attributes.
 CLUSTER_READER_PREFIXES: Final[Mapping[str, str]] = {
     "cluster.routing.allocation.awareness.force.": "cratepy.cluster.deciders",
     "cluster.routing.allocation.exclude.": "cratepy.cluster.deciders",
@@ -106,7 +106,7 @@ TABLE_DEFAULTS: Final[Mapping[str, SettingValue]] = {
 
 
 def without_effect(given: Mapping[str, SettingValue], *, of_cluster: bool) -> tuple[str, ...]:
-    """What to warn of: settings with a value (not reset) that differs from the default and changes nothing."""
+    """Return a warning for each given setting that has no effect and is set to a value other than its default."""
     readers = CLUSTER_READERS if of_cluster else TABLE_READERS
     prefixes = tuple(CLUSTER_READER_PREFIXES if of_cluster else TABLE_READER_PREFIXES)
     return tuple(

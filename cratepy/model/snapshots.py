@@ -1,7 +1,8 @@
-"""Snapshots that are being made and restored: what the cluster state knows of them.
+"""Defines how the cluster state records running snapshots and restores.
 
-A snapshot that is complete is in its repository and nowhere else (:mod:`cratepy.storage.repository`). The cluster state has those that
-are being made, so that another master can go on, and remembers how the last ones ended, for who waits.
+A completed snapshot exists only in its repository (:mod:`cratepy.storage.repository`). The cluster state has the
+running ones, so that a new master can continue them, and the outcomes of the most recent ones, for statements that wait
+for them.
 """
 
 from __future__ import annotations
@@ -12,24 +13,25 @@ import msgspec
 
 from cratepy.model.names import RelationName
 
-#: ``ABORTED``: DROP SNAPSHOT has stopped it, and its traces are being removed.
+#: ``ABORTED`` means that DROP SNAPSHOT has stopped the snapshot and its files are being removed.
 SnapshotState = Literal["IN_PROGRESS", "ABORTED", "SUCCESS", "PARTIAL", "FAILED"]
 RestoreState = Literal["STARTED", "SUCCESS", "FAILURE"]
-#: The parts of a snapshot that RESTORE can name.
+#: The sections of a snapshot that RESTORE can name.
 SECTIONS: Final = ("TABLES", "VIEWS", "USERMANAGEMENT", "ANALYZERS", "UDFS")
 
 
 class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """A snapshot that is being made, or was a moment ago."""
+    """A snapshot that is in progress or has recently ended."""
 
     id: str
     name: str
     repository: str
     started_ms: int
-    #: Uuids of the tables without partitions, and of the partitions; ``relations`` are those of the tables to which these belong.
+    #: The uuids of the unpartitioned tables and the partitions. ``relations`` are the uuids of the tables they belong
+    #: to.
     entries: tuple[str, ...]
     relations: tuple[str, ...]
-    #: Views, users, analyzers and settings, too.
+    #: True if views, users, analyzers and settings are included.
     has_global_state: bool
     state: SnapshotState = "IN_PROGRESS"
     ended_ms: int | None = None
@@ -41,22 +43,23 @@ class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class RestoreSource(msgspec.Struct, frozen=True, gc=False):
-    """Where the first primaries of a table get their rows: the restore, and the table's uuid in its snapshot."""
+    """The source of a restored table's rows: the id of the restore, and the table's uuid in the snapshot."""
 
     restore_id: str
     table_uuid: str
 
 
 class RunningRestore(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Tables that are being made from a snapshot, or were a moment ago."""
+    """A restore that is in progress or has recently ended."""
 
     id: str
     repository: str
     snapshot: str
-    #: The object of the repository that says what is in the snapshot.
+    #: The key of the repository object that lists the snapshot's contents.
     snapshot_key: str
     started_ms: int
-    #: Uuids of the tables and partitions with shards that it makes, and the tables above these that it made.
+    #: The uuids of the restored tables and partitions that have shards, and of the tables that the restore created for
+    #: them.
     entries: tuple[str, ...]
     relations: tuple[str, ...]
     names: tuple[RelationName, ...]

@@ -15,7 +15,7 @@ _QUOTED_OR_COMMENT: Final = re.compile(
 
 
 def quote_literal(text: str) -> str:
-    """Return the text as a string literal."""
+    """Quote a string as a SQL string literal."""
     return "'" + text.replace("'", "''") + "'"
 
 
@@ -27,5 +27,5 @@ def strip_line_comments(sql: str) -> str:
 
 
 def show_view_query(sql: str) -> str:
-    """Return a view's query for the catalog. Its readers do not get the credentials with which it reads files."""
+    """Return a view's query for display in the catalog, without line comments and with file credentials masked."""
     return strip_line_comments(masked(sql) if "read_" in sql.lower() else sql)

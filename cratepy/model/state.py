@@ -1,10 +1,11 @@
-"""The cluster state: nodes, tables, routing, settings. Frozen and versioned; only the master makes a new one.
+"""Defines the cluster state: nodes, tables, routing and settings. It is immutable, and only the master creates a new
+version.
 
-A change is ``cluster.commands.apply(state, command)``; every node applies the committed states in order. ``sql`` reads
-it as its catalog, ``execution`` reads routing from it, so it lives here and not in ``cluster``.
+A change is ``cluster.commands.apply(state, command)``, and every node applies the committed states in order. ``sql``
+uses the state as its catalog and ``execution`` reads the routing from it, so it is defined here and not in ``cluster``.
 
-What there are thousands of is made with ``gc=False``: frozen values hold no cycles, and the collector, which runs on
-whichever thread it likes, the event loop's included, need not look through them for any.
+Structs that exist in thousands have ``gc=False``. Immutable values form no cycles, so the garbage collector, which can
+run on any thread including the event loop's, does not have to traverse them.
 """
 
 from __future__ import annotations
@@ -46,40 +47,40 @@ class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class ShardCopy(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """One copy of a shard on a node. ``allocation_id`` names this copy for ever; a new copy gets a new one."""
+    """One copy of a shard on a node. ``allocation_id`` identifies it permanently; a new copy gets a new id."""
 
     allocation_id: str
     #: None while unassigned.
     node_id: str | None
     is_primary: bool
-    #: ``unassigned``, ``initializing`` or ``started``; ``leaving``: it was the primary, another copy has taken its place, and its
-    #: node has not said yet that it knows.
+    #: ``unassigned``, ``initializing``, ``started`` or ``leaving``. A leaving copy is a former primary that has been
+    #: replaced, and whose node has not yet acknowledged that.
     state: str
-    #: Why it is unassigned, for people: ``node left``, ``table created``, the reason of a failure.
+    #: A readable reason why the copy is unassigned: ``node left``, ``table created``, or the cause of a failure.
     reason: str = ""
     #: While unassigned: the node whose disk holds this copy; only it can bring the copy back.
     last_node_id: str | None = None
-    #: Failures in a row; above the bound nobody tries again until the node starts anew.
+    #: The number of consecutive failures. Above the limit, allocation is not retried until the node restarts.
     failed_attempts: int = 0
-    #: How often it has lost its node: news of it from before says nothing of it now.
+    #: How often the copy has lost its node. Reports from an earlier attempt are stale.
     attempt: int = 0
-    #: Of a copy on its way to another node: the copy whose place it takes once it is complete.
+    #: For the target of a relocation, the copy that it replaces once it is in sync.
     replaces: str = ""
 
     @property
     def is_extra(self) -> bool:
-        """Whether the table did not ask for it: it is there because a copy moves."""
+        """True if the copy exists only because of a relocation, in addition to the table's configured copies."""
         return bool(self.replaces) or self.state == "leaving"
 
 
 class ShardRouting(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """The copies of one shard. ``in_sync`` are the allocation ids that hold every acknowledged write."""
+    """The copies of one shard. ``in_sync`` has the allocation ids of those that hold every acknowledged write."""
 
     shard: int
     primary_term: int
     in_sync: tuple[str, ...]
     copies: tuple[ShardCopy, ...]
-    #: Of a shard of a mirror.
+    #: For a shard of a mirror, its progress.
     mirrored: MirrorCheckpoint | None = None
 
     @property
@@ -92,7 +93,7 @@ class ShardRouting(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_def
 
     @property
     def opening(self) -> ShardCopy | None:
-        """The primary that its node is opening, or None."""
+        """The primary that is still initializing on its node, or None."""
         for copy in self.copies:
             if copy.is_primary and copy.state == "initializing" and copy.node_id is not None:
                 return copy
@@ -107,7 +108,7 @@ class TableState(msgspec.Struct, frozen=True, gc=False):
 
 
 class Coordination(msgspec.Struct, frozen=True, kw_only=True):
-    """What the coordination core keeps inside the state: see reliability of the two-phase publication."""
+    """The election term, voting configurations and cluster uuid, which the two-phase publication keeps in the state."""
 
     term: int = 0
     #: Sorted node ids.
@@ -115,19 +116,22 @@ class Coordination(msgspec.Struct, frozen=True, kw_only=True):
     accepted_config: tuple[str, ...] = ()
     cluster_uuid: str = ""
     is_cluster_uuid_committed: bool = False
-    #: Nodes that shall not vote any more, because they are being taken out of service.
+    #: The nodes that no longer vote because they are being decommissioned.
     retired: tuple[str, ...] = ()
 
 
 class DoneChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A change that was asked for under ``id``, and the version of the first state that contains it."""
+    """The request id of an applied change, and the version of the first state that contains it."""
 
     id: str
     version: int
 
 
 class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole state. ``tables`` is keyed by uuid and holds partitions, too; :meth:`table` finds by name."""
+    """The complete cluster state.
+
+    ``tables`` is keyed by uuid and includes partitions; :meth:`table` looks up by name.
+    """
 
     cluster_name: str = "crate"
     version: int = 0
@@ -140,55 +144,61 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     schemas: tuple[str, ...] = ()
     settings_persistent: dict[str, SettingValue] = {}
     settings_transient: dict[str, SettingValue] = {}
-    #: Made by CREATE ANALYZER, by name.
+    #: The analyzers of CREATE ANALYZER, by name.
     analyzers: dict[str, AnalyzerDefinition] = {}
-    #: Uuids of the tables dropped last, the newest at the end: what a node that was away may delete.
+    #: The uuids of recently dropped tables, newest last. A node that rejoins may delete their data.
     dropped: tuple[str, ...] = ()
-    #: The changes made last, the newest at the end: who asks again because the answer was lost is told that it is done.
+    #: The most recent changes, newest last. They make a request idempotent when it is retried after a lost reply.
     done: tuple[DoneChange, ...] = ()
-    #: Nodes whose disks are fuller than a watermark: ``low``, ``high`` or ``flood_stage``. They say so themselves.
+    #: The watermark (``low``, ``high`` or ``flood_stage``) that each full node's disk exceeds, as the node reported it.
     full_disks: dict[str, str] = {}
-    #: Users and roles by name, but the superuser.
+    #: Users and roles by name, except the superuser.
     roles: dict[str, Role] = {}
-    #: Where snapshots are kept, by name.
+    #: The snapshot repositories, by name.
     repositories: dict[str, Repository] = {}
-    #: By id, those that run and the last that have ended, the newest at the end.
+    #: Running and recently ended snapshots by id, newest last.
     snapshots: dict[str, RunningSnapshot] = {}
     restores: dict[str, RunningRestore] = {}
     #: Logical replication, by name.
     publications: dict[str, Publication] = {}
     subscriptions: dict[str, Subscription] = {}
-    #: Made by CREATE SEQUENCE, by oid; and the counters of all sequences that were used, by their keys.
+    #: The sequences of CREATE SEQUENCE by oid, and the counters of all sequences that have been used, by key.
     sequences: dict[str, SequenceDefinition] = {}
     counters: dict[str, Counter] = {}
     objects: dict[str, CatalogObject] = {}
-    #: The next oid for a table or view; oids are never used again.
+    #: The next oid for a table or view. Oids are never reused.
     next_oid: int = 16_384
 
     def setting(self, name: str) -> SettingValue:
-        """The value of a cluster setting, transient before persistent; None if it has its default."""
+        """Return the value of a cluster setting, preferring transient over persistent, or None if it is not set."""
         value = self.settings_transient.get(name)
         return self.settings_persistent.get(name) if value is None else value
 
     def table(self, name: RelationName) -> TableState | None:
-        """The table of that name, no partition (linear in tables; ``sql`` keeps an index per state version)."""
+        """Return the table with this name (never a partition), or None.
+
+        This is linear in the number of tables; ``sql`` keeps an index for each state version.
+        """
         for table in self.tables.values():
             if table.definition.name == name and table.definition.is_relation:
                 return table
         return None
 
     def defined(self, kind: type[_Object]) -> list[_Object]:
+        """Return all catalog objects of the given class, such as UserType or ForeignTable."""
         return [known for known in self.objects.values() if isinstance(known, kind)]
 
     def server(self, name: str) -> ForeignServer:
-        """Raises ResourceUnknown."""
+        """Return the foreign server with this name. Raises ResourceUnknown."""
         found = next((known for known in self.defined(ForeignServer) if known.name.name == name), None)
         if found is None:
             raise ResourceUnknown(f"Server `{name}` not found")
         return found
 
     def user_types(self) -> list[DataType]:
-        """Those of CREATE TYPE, and those that came with restored or subscribed tables."""
+        """Return all user-defined types: those of CREATE TYPE, and those that came with restored or
+        subscribed tables.
+        """
         found = {type_oid(known.type): known.type for known in self.defined(UserType)}
         for table in self.tables.values():
             for column in table.definition.columns if table.definition.is_relation else ():
@@ -197,11 +207,14 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         return list(found.values())
 
     def all_sequences(self) -> list[SequenceDefinition]:
-        """Those of columns, too (linear in columns)."""
+        """Return all sequences, including those that belong to columns. This is linear in the number of columns."""
         return [*self.sequences.values(), *own_sequences(table.definition for table in self.tables.values())]
 
     def current(self, uuid: str) -> TableState | None:
-        """The table or partition with this uuid, or the one that a resize has put in its place (linear in tables then)."""
+        """Return the table or partition with this uuid, or the one that replaced it in a resize, or None.
+
+        The second case is linear in the number of tables.
+        """
         found = self.tables.get(uuid)
         if found is not None:
             return found
@@ -212,6 +225,9 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         return None
 
     def current_uuid(self, uuid: str) -> str:
-        """The uuid of :meth:`current`; the given one if that was dropped."""
+        """Return the uuid that a table or partition has now, after any resizes.
+
+        For a dropped table, return the given uuid.
+        """
         table = self.current(uuid)
         return uuid if table is None else table.definition.uuid

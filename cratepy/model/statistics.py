@@ -1,4 +1,4 @@
-"""What is known of the values of a column, for the planner and for pg_stats. It decides how fast a query is, never its answer."""
+"""Defines column statistics for the planner and for pg_stats. They affect the speed of a query, never its result."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ from cratepy.records import dataclass
 
 @dataclass(frozen=True, slots=True)
 class ColumnStatistics:
-    #: Of numbers and times only.
+    #: The minimum and maximum, for numbers and times only.
     bounds: tuple[float, float] | None
     null_share: float
-    #: Infinite if values hardly repeat: then there are as many as rows.
+    #: The number of distinct values. Infinite if values rarely repeat, which means as many as there are rows.
     distinct: float
     stored_bytes: float
 
 
-#: (table uuid, source of a column) → its statistics, if there are any.
+#: A function that returns the statistics for (table uuid, column source), if there are any.
 Statistics = Callable[[str, str], ColumnStatistics | None]
 
 
 def no_statistics(table_uuid: str, source: str) -> None:
+    """Return None for every column. This is the default source of statistics."""
     return None

@@ -1,10 +1,11 @@
-"""Subcolumns: the scalar parts of object columns, which segments keep as columns of their own.
+"""Determines which scalar fields of an object column are stored as separate columns (sub-columns) in segments.
 
-In: the type of an object column. Out: its subcolumns, with the physical name that scans, statistics and plans know each by:
-``c5['a']['b']``, quotes in names doubled. A module of its own because the planner asks for subcolumns that storage has to have.
+Scans, statistics and plans refer to a sub-column by its physical name, such as ``c5['a']['b']``, with quotes in keys
+doubled. The planner and storage both use this module, so storage has every sub-column that a plan asks for.
 
-A subcolumn is a declared scalar or array of scalars that is reached through objects that are not IGNORED. Inside an array of
-objects it is the array of the parts, as its subscript is. A type that nothing has told yet has no subcolumn.
+A sub-column is a declared scalar, or array of scalars, that is reached through objects that are not IGNORED. Inside an
+array of objects it is the array of the field's values, like the subscript expression. A field whose type is still
+unknown has no sub-column.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.search import part_path
 from cratepy.model.types import DataType, array_of
 
-#: Kinds of scalars that are worth a column of their own.
+#: The scalar kinds that are worth storing as separate columns.
 _KINDS: Final = frozenset(
     {
         "boolean", "byte", "smallint", "integer", "bigint", "real", "double precision", "numeric",
@@ -29,9 +30,11 @@ _KINDS: Final = frozenset(
 
 
 class Subcolumn(msgspec.Struct, frozen=True):
-    """``base`` is the source of the object column, ``path`` the keys from there; ``type`` that of the subscript.
+    """A field of an object column that is stored as a separate column.
 
-    After ``array_at`` keys there is an array of objects, and the type is an array for that reason; None: nowhere.
+    ``base`` is the object column's source, ``path`` the keys below it, and ``type`` the type of the subscript
+    expression. If the path crosses an array of objects, ``array_at`` is the number of keys before that array and the
+    type is an array.
     """
 
     base: str
@@ -45,7 +48,7 @@ class Subcolumn(msgspec.Struct, frozen=True):
 
 
 def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:
-    """The subcolumns of a column, in the order of its parts; none if it is no object."""
+    """Yield the sub-columns of a column in field order. A column that holds no objects has none."""
     base = f"c{column.oid}"
     data_type = column.type
     if data_type.kind == "object":
@@ -55,6 +58,7 @@ def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:
 
 
 def _leaves(base: str, path: tuple[str, ...], data_type: DataType, array_at: int | None) -> Iterator[Subcolumn]:
+    """Yield the sub-columns below the object type at ``path``, recursively."""
     if data_type.policy == "ignored":
         return
     for part in data_type.fields:
@@ -69,6 +73,7 @@ def _leaves(base: str, path: tuple[str, ...], data_type: DataType, array_at: int
 
 
 def _is_plain(data_type: DataType) -> bool:
+    """Return True if a field of this type, a supported scalar or an array of one, is stored as a sub-column."""
     if data_type.element is not None:
         data_type = data_type.element
     if data_type.kind == "numeric" and data_type.precision is None:
@@ -77,7 +82,7 @@ def _is_plain(data_type: DataType) -> bool:
 
 
 def subcolumn_at(base: str, data_type: DataType, path: tuple[str, ...]) -> Subcolumn | None:
-    """The subcolumn at the path of a column of this type, or None if there is none."""
+    """Return the sub-column at ``path`` in a column of this type, or None if there is none."""
     array_at: int | None = None
     for depth, key in enumerate(path):
         if data_type.element is not None and array_at is None:
@@ -92,10 +97,10 @@ def subcolumn_at(base: str, data_type: DataType, path: tuple[str, ...]) -> Subco
 
 
 class KeyPart(msgspec.Struct, frozen=True):
-    """A column, or a part of an object column, that is in the primary key or routes rows."""
+    """A column or sub-column that is part of the primary key or that routes rows."""
 
     name: str
-    #: Of the column, or of the object column that the part is in.
+    #: The oid of the column, or of the object column that contains the sub-column.
     oid: int
     type: DataType
     leaf: Subcolumn | None = None
@@ -109,7 +114,10 @@ _PART: Final = re.compile(r"\['((?:[^']|'')*)'\]")
 
 
 def key_part(definition: TableDefinition, name: str) -> KeyPart | None:
-    """What a name such as ``id`` or ``o['id']`` in a key means; None if it is no column and no scalar part of one."""
+    """Resolve a name such as ``id`` or ``o['id']`` in a key.
+
+    Return None if it is neither a column nor a scalar sub-column.
+    """
     column = definition.column(name)
     if column is not None:
         return KeyPart(name, column.oid, column.type)
@@ -122,14 +130,17 @@ def key_part(definition: TableDefinition, name: str) -> KeyPart | None:
 
 
 def known_key_part(definition: TableDefinition, name: str) -> KeyPart:
-    """:func:`key_part` of a name that is in the table's key."""
+    """Resolve a name that is known to be in the table's key, like :func:`find_key_column`."""
     found = key_part(definition, name)
     assert found is not None, f"no column {name}"
     return found
 
 
 def split_path(name: str) -> tuple[str, tuple[str, ...]]:
-    """``o['a']['b']`` → ``o`` and the keys; the inverse of ``part_path``."""
+    """Split a path such as ``o['a']['b']`` into the column name and the keys.
+
+    This is the inverse of ``subcolumn_path``.
+    """
     found = _PART.search(name)
     if found is None:
         return name, ()
@@ -137,5 +148,5 @@ def split_path(name: str) -> tuple[str, tuple[str, ...]]:
 
 
 def is_subcolumn_source(source: str) -> bool:
-    """Whether a physical name is that of a subcolumn."""
+    """Return True if a physical column name refers to a sub-column."""
     return source.startswith("c") and "[" in source

@@ -1,8 +1,8 @@
-"""The tables of sys, information_schema and pg_catalog: their columns and types.
+"""Loads the columns and types of the tables in sys, information_schema and pg_catalog from ``system_tables.txt``.
 
-The columns are facts kept as text in ``system_tables.txt`` beside this module: CrateDB's tables in CrateDB's column order
-(alphabetical), with what PostgreSQL 15 has in addition, then the PostgreSQL tables that CrateDB lacks and that clients
-ask for (they are empty). A column that is never NULL says ``not null``. The rows are made by ``execution.system``.
+The file has CrateDB's tables in CrateDB's (alphabetical) column order, with the additions of PostgreSQL 15, followed by
+PostgreSQL tables that CrateDB lacks and clients query (these are empty). A column that is never NULL is marked ``not
+null``. ``execution.system`` produces the rows.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from cratepy.model.types import (
     object_of,
 )
 
-#: Tables whose rows are what each node knows of itself: they are read on every node. All others are read on the handler.
+#: Tables in which each node reports its own state, so they are read on every node. The rest are read on the handler
+#: node.
 PER_NODE_TABLES: Final = frozenset(
     RelationName("sys", name)
     for name in (
@@ -51,12 +52,12 @@ _NOT_NULL: Final = " not null"
 
 @cache
 def system_tables() -> dict[RelationName, SystemColumns]:
-    """Every system table with its columns (name, type) in order."""
+    """Return the columns (name, type) of every system table, in order."""
     return {name: _columns([line.removesuffix(_NOT_NULL) for line in lines]) for name, lines in _entries().items()}
 
 
 def with_postgres_types(columns: SystemColumns) -> SystemColumns:
-    """The columns of a table of pg_catalog with PostgreSQL's types where clients stumble over CrateDB's."""
+    """Return the columns of a pg_catalog table with PostgreSQL's types in the places where CrateDB's break clients."""
     types = {
         "indkey": INT2VECTOR,
         "indoption": INT2VECTOR,
@@ -68,7 +69,7 @@ def with_postgres_types(columns: SystemColumns) -> SystemColumns:
 
 @cache
 def required_system_columns() -> dict[RelationName, frozenset[str]]:
-    """The columns of each system table that are never NULL."""
+    """Return the names of the NOT NULL columns of each system table."""
     return {
         name: frozenset(line.split(" ", 1)[0] for line in lines if line.endswith(_NOT_NULL))
         for name, lines in _entries().items()
@@ -77,6 +78,7 @@ def required_system_columns() -> dict[RelationName, frozenset[str]]:
 
 @cache
 def _entries() -> dict[RelationName, list[str]]:
+    """Read ``system_tables.txt`` and return the column declarations of each table."""
     text = resources.files("cratepy.model").joinpath("system_tables.txt").read_text(encoding="utf-8")
     entries: dict[RelationName, list[str]] = {}
     for entry in re.split(r"\n(?=\S)", text.strip()):
@@ -87,7 +89,10 @@ def _entries() -> dict[RelationName, list[str]]:
 
 
 def _columns(lines: list[str]) -> SystemColumns:
-    """Columns from ``name type`` lines; ``name['part'] type`` lines are parts of the object column ``name``."""
+    """Parse ``name type`` declarations into columns.
+
+    ``name['key'] type`` declares a field of the object column ``name``.
+    """
     parts: dict[tuple[str, ...], tuple[str, ...]] = {}
     types: dict[tuple[str, ...], str] = {}
     for line in lines:
@@ -101,6 +106,7 @@ def _columns(lines: list[str]) -> SystemColumns:
 
 
 def _split_line(line: str) -> tuple[str, str, str]:
+    """Split a column declaration into its name, a space and its type name."""
     cut = line.rindex("'] ") + 2 if "'] " in line else line.index(" ")
     return line[:cut], " ", line[cut + 1 :]
 
@@ -108,14 +114,16 @@ def _split_line(line: str) -> tuple[str, str, str]:
 def _type(
     path: tuple[str, ...], types: dict[tuple[str, ...], str], parts: dict[tuple[str, ...], tuple[str, ...]]
 ) -> DataType:
+    """Build the data type of the column or field at ``path`` from the parsed type names and child keys."""
     name, depth = types[path], 0
     while name.endswith("[]"):
         name, depth = name[:-2], depth + 1
     if name == "object":
         fields = tuple(Field(part, _type((*path, part), types, parts)) for part in parts[path])
-        # Keys of an object without declared parts are whatever a row has: attributes of a node, values of a partition.
+        # An object without declared fields has whatever keys a row has, such as a node's attributes or a partition's
+        # values.
         data_type = object_of(fields) if fields else object_of((), "ignored")
-        if depth:  # the parts of an array of objects are listed as arrays of their values
+        if depth:  # the fields of an array of objects are listed as arrays of their values
             data_type = object_of(tuple(Field(f.name, f.type.element or f.type) for f in fields))
     else:
         data_type = CATALOG_CHAR if name == '"char"' else TYPE_NAMES[name]

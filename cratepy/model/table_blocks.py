@@ -1,9 +1,9 @@
-"""Blocks of a table (settings ``blocks.*``, and being closed): which operations they leave.
+"""Checks whether a table's blocks (the settings ``blocks.*``, and being closed) allow an operation.
 
-In: a table's definition and an operation's name in CrateDB's words. Out: nothing, or the error that refuses it. In ``model``
-because a block holds twice: where a statement is analyzed, for the words of the error, and at the primary, whose
-definition may be newer than the one a running statement was compiled with. Source: CrateDB's ``Operation`` and ``sql/statements/create-table``
-"blocks.*"; ``read_only_allow_delete`` leaves what frees space.
+Operations have CrateDB's names. The check runs twice: during analysis, to give the right error message, and on the
+primary, whose definition may be newer than the one that the statement was compiled with. ``read_only_allow_delete``
+allows the operations that free space. Sources: CrateDB's ``Operation``, and "blocks.*" in
+``sql/statements/create-table``.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ from cratepy.model.schema import TableDefinition
 
 _READS: Final = frozenset({"READ", "COPY TO", "REFRESH", "OPTIMIZE"})
 _WRITES: Final = frozenset({"INSERT", "UPDATE", "DELETE"})
-#: ``ALTER BLOCKS`` is an ALTER that names blocks only: the way back out. ``ALTER ALLOCATION`` says only how many copies there are, and where.
+#: ``ALTER BLOCKS`` changes only blocks, so it can lift one. ``ALTER ALLOCATION`` changes only the number and location
+#: of copies.
 _ALTERS: Final = frozenset({"ALTER", "ALTER RENAME", "ALTER BLOCKS", "ALTER ALLOCATION"})
-#: A closed table can be opened, altered and dropped (CrateDB has it opened before it can be dropped).
+#: A closed table can be opened, altered and dropped. (CrateDB requires opening it before it can be dropped.)
 _REFUSED_WHEN_CLOSED: Final = _READS | _WRITES
 _ALLOWED_WHEN_SUBSCRIBED: Final = _READS | {"ALTER BLOCKS"}
 _ALLOWED: Final = {
@@ -30,12 +31,18 @@ _ALLOWED: Final = {
 
 
 def spoken(operation: str) -> str:
-    """What errors call the operation: CrateDB has no word for changes of allocation."""
+    """Return the operation's name for error messages.
+
+    CrateDB has no name for changes of allocation, so they are ALTER.
+    """
     return operation.removesuffix(" ALLOCATION")
 
 
 def check_blocks(definition: TableDefinition, operation: str) -> None:
-    """Raises OperationOnInaccessibleRelation if a block of the table does not allow the operation, PartitionBlocked if one of a partition."""
+    """Raise an error if the table or partition is closed or has a block that forbids the operation.
+
+    The error is PartitionBlocked for a partition's block, and otherwise OperationOnInaccessibleRelation.
+    """
     if definition.is_closed and operation in _REFUSED_WHEN_CLOSED:
         raise OperationOnInaccessibleRelation(
             f'The relation "{definition.name}" doesn\'t support or allow {operation} operations, as it is currently closed.'
@@ -56,7 +63,9 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
 
 
 def check_replication(definition: TableDefinition, operation: str) -> None:
-    """Raises OperationOnInaccessibleRelation if logical replication does not allow users the operation."""
+    """Raise OperationOnInaccessibleRelation if a publication or subscription of the table forbids the operation to
+    users.
+    """
     if definition.subscription and operation not in _ALLOWED_WHEN_SUBSCRIBED:
         part = "subscription"
     elif definition.is_published and operation == "ALTER RENAME":

@@ -1,6 +1,6 @@
-"""Whether a table has all the shard copies it asks for: what ``sys.health`` shows and readiness is judged by.
+"""Computes whether a table has all its configured shard copies, for ``sys.health`` and the readiness check.
 
-In: the cluster state. Out: counts, and a color from them. Source: CrateDB's ``sys.health``.
+Source: CrateDB's ``sys.health``.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from cratepy.records import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableHealth:
-    """Shards without a started primary, and started replicas that a table asks for and does not have."""
+    """The numbers of a table's shards that have no started primary, and of its configured replicas that are not
+    started.
+    """
 
     missing_primaries: int
     missing_replicas: int
@@ -25,7 +27,7 @@ class TableHealth:
 
 
 def table_health(state: ClusterState, table_uuid: str) -> TableHealth:
-    """The health of a table that exists."""
+    """Return the health of a table, which must exist."""
     table = state.tables[table_uuid]
     wanted = wanted_replicas(table.definition, sum(1 for node in state.nodes.values() if node.is_data))
     return TableHealth(
@@ -35,7 +37,10 @@ def table_health(state: ClusterState, table_uuid: str) -> TableHealth:
 
 
 def wanted_replicas(definition: TableDefinition, data_nodes: int) -> int:
-    """Copies besides the primary that a table asks for: ``2``, or ``0-1`` as far as there are nodes."""
+    """Return the number of replicas that a table should have.
+
+    A range such as ``0-1`` is limited by the available data nodes.
+    """
     low, separator, high = definition.replicas.partition("-")
     if not separator:
         return int(low)
@@ -44,7 +49,9 @@ def wanted_replicas(definition: TableDefinition, data_nodes: int) -> int:
 
 
 def has_active_copies(routing: ShardRouting, wanted: object) -> bool:
-    """Whether a shard has as many started copies as ``write.wait_for_active_shards`` asks for: a number or ``all``."""
+    """Return True if a shard has as many started copies as ``write.wait_for_active_shards`` (a number or ``all``)
+    requires.
+    """
     copies = [copy for copy in routing.copies if not copy.is_extra]
     needed = len(copies) if wanted == "all" else int(str(wanted))
     return sum(1 for copy in copies if copy.state == "started") >= needed

@@ -1,4 +1,7 @@
-"""Names of the schemas that hold temporary tables. A name tells its node process, its session and its user, so nothing else has to be kept."""
+"""Builds and recognizes the names of the schemas that hold temporary tables.
+
+A name encodes the node process, the session and the user, so no other state is needed.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import hashlib
 import re
 from typing import Final
 
-#: What statements call the schema of their own session.
+#: The name by which statements refer to their own session's temporary schema.
 PG_TEMP: Final = "pg_temp"
 DISCARD_TEMPORARY: Final = f"DROP SCHEMA IF EXISTS {PG_TEMP} CASCADE"
 _NAME: Final = re.compile(r"pg_temp_[0-9a-f]{16}_[0-9]+_[0-9a-f]{16}")
@@ -17,11 +20,12 @@ def _digest(text: str) -> str:
 
 
 def process_prefix(ephemeral_id: str) -> str:
-    """What the temporary schemas of one run of a node begin with."""
+    """Return the common prefix of all temporary schemas of one node process."""
     return f"{PG_TEMP}_{_digest(ephemeral_id)}_"
 
 
 def temporary_schema(ephemeral_id: str, session_id: int, user: str) -> str:
+    """Return the name of a session's temporary schema."""
     return f"{process_prefix(ephemeral_id)}{session_id}_{_digest(user)}"
 
 
@@ -30,4 +34,5 @@ def is_temporary(schema: str) -> bool:
 
 
 def belongs_to(schema: str, user: str) -> bool:
+    """Return True if the temporary schema belongs to a session of this user."""
     return schema.endswith(_digest(user))

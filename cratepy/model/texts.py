@@ -1,7 +1,7 @@
-"""Intervals and times with a zone as text: what PostgreSQL's and HTTP's clients read and what a cast to text gives.
+"""Formats intervals and times with a time zone, for PostgreSQL and HTTP clients and for casts to text.
 
-A module of its own because protocols and functions have to agree. Source: PostgreSQL's output of both types; an interval's time is
-always printed, as CrateDB does. Where CrateDB prints intervals that PostgreSQL's clients cannot read (``-1 days
+Protocols and functions share this module so that they agree. The format is PostgreSQL's, except that an interval's time
+is always printed, as in CrateDB. Where CrateDB prints intervals that PostgreSQL clients cannot parse (``-1 days
 00:00:-01``), PostgreSQL's signs are used.
 """
 
@@ -9,7 +9,10 @@ from __future__ import annotations
 
 
 def interval_text(value: list[int]) -> str:
-    """``1 year 2 mons 3 days 04:05:06.700``, the time always; signs by PostgreSQL's rule (``+`` after a negative part)."""
+    """Format an interval such as ``1 year 2 mons 3 days 04:05:06.700``.
+
+    The time is always included. As in PostgreSQL, a positive field that follows a negative one gets a ``+``.
+    """
     months, days, ms = value
     years = int(months / 12)
     parts: list[str] = []
@@ -28,7 +31,7 @@ def interval_text(value: list[int]) -> str:
 
 
 def timetz_text(value: list[int]) -> str:
-    """``10:11:12.5+02:00`` of [microseconds of the day, seconds east of UTC]; UTC prints as ``+00``."""
+    """Format [microseconds of the day, seconds east of UTC] such as ``10:11:12.5+02:00``. UTC is printed as ``+00``."""
     micros, offset = value
     seconds, fraction = divmod(micros, 1_000_000)
     minutes, seconds = divmod(seconds, 60)

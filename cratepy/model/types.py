@@ -1,26 +1,24 @@
-"""SQL data types: their names, the ids and OIDs clients see, and their order of precedence.
+"""Defines the SQL data types: their names, the ids and OIDs that clients see, and their precedence.
 
-One frozen class for every type; a type with parameters (length, precision, element, fields) is another value of it.
-Source: CrateDB's data types (HTTP ids, precedence of ``DataTypes``), PostgreSQL's OIDs.
+One immutable class represents all types; parameters (length, precision, element, fields) are its attributes. Sources:
+CrateDB's data types (HTTP ids, precedence of ``DataTypes``) and PostgreSQL's OIDs.
 
-**SQL values.** Outside of Arrow a value of a type is always this Python object (literals, parameters, single rows,
-plans on the wire):
+**SQL values.** Outside Arrow (literals, parameters, single rows, serialized plans), a value is always this Python
+object:
 
-====================  =====================================================================
-boolean               ``bool``
-byte … bigint         ``int``
-real, double          ``float`` (NaN and ±Infinity allowed)
-numeric               ``str``, canonical decimal text such as ``"-12.50"`` (``decimal.Decimal`` would not survive
-                      msgpack; :func:`cratepy.model.values.decimal_of` converts)
-text and its kin      ``str`` (varchar, char, ip, uuid, bit, json as text)
-bytea, time, jsonb    ``str``, the one text that PostgreSQL prints (:mod:`cratepy.model.canonical_texts`)
-enum, row, range      ``str``, PostgreSQL's text (:mod:`cratepy.functions.constructed`)
-timestamp(tz), date   ``int``: milliseconds since 1970-01-01T00:00:00Z (a date is midnight)
-interval              ``list`` ``[months, days, milliseconds]``
-object                ``dict``
-array                 ``list``
-NULL                  ``None``
-====================  =====================================================================
+  boolean               ``bool``
+  byte … bigint         ``int``
+  real, double          ``float`` (NaN and ±Infinity allowed)
+  numeric               ``str``, a canonical decimal such as ``"-12.50"`` (``decimal.Decimal`` would not
+                        survive msgpack; :func:`cratepy.functions.values.decimal_of` converts)
+  string types          ``str`` (text, varchar, char, ip, uuid, bit, json)
+  bytea, time, jsonb    ``str``, as PostgreSQL prints it (:mod:`cratepy.model.canonical_texts`)
+  enum, row, range      ``str``, as PostgreSQL prints it (:mod:`cratepy.functions.constructed`)
+  timestamp(tz), date   ``int``: milliseconds since 1970-01-01T00:00:00Z (a date is midnight)
+  interval              ``list`` ``[months, days, milliseconds]``
+  object                ``dict``
+  array                 ``list``
+  NULL                  ``None``
 """
 
 from __future__ import annotations
@@ -32,21 +30,21 @@ import msgspec
 
 
 class Field(msgspec.Struct, frozen=True, gc=False):
-    """A named part of an object or row type."""
+    """A named field of an object or row type."""
 
     name: str
     type: DataType
 
 
 class NamedType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """What an enum, a composite type or a range is made of. The oid of its array is the next one."""
+    """The name and definition of an enum, composite or range type. The oid of its array type is ``oid + 1``."""
 
     schema: str
     name: str
     oid: int
-    #: Of an enum, in their order.
+    #: The labels of an enum, in sort order.
     labels: tuple[str, ...] = ()
-    #: Of a composite type; of a range its two bounds.
+    #: The attributes of a composite type, or the two bounds of a range.
     attributes: tuple[Field, ...] = ()
 
 
@@ -59,15 +57,16 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     #: numeric(p, s); None is unconstrained.
     precision: int | None = None
     scale: int | None = None
-    #: numeric without precision: digits and scale of a decimal that holds every value, if one is known. No user sees it.
+    #: numeric without precision: digits and scale of a decimal that holds every value, if known. Users never see this.
     bounds: tuple[int, int] | None = None
     #: array: the type of its elements.
     element: DataType | None = None
-    #: object and row: the declared parts, in order.
+    #: object and row: the declared fields, in order.
     fields: tuple[Field, ...] = ()
-    #: object: ``dynamic``, ``strict``, ``ignored`` or, of ANY_JSON, ``any``; integer: ``oid`` or empty; ip: ``inet`` or empty; ``catalog``: see INT2VECTOR; empty for all others.
+    #: For an object, ``dynamic``, ``strict``, ``ignored``, or ``any`` (ANY_JSON). For other kinds it is empty or marks
+    #: a variant: ``oid`` (integer), ``inet`` (ip), or ``catalog`` (see INT2VECTOR).
     policy: str = ""
-    #: Of the ``CONSTRUCTED_KINDS``.
+    #: Set for enum, composite and range types.
     named: NamedType | None = None
 
     @property
@@ -95,7 +94,7 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         return self.kind
 
     def field(self, name: str) -> DataType | None:
-        """The type of an object's declared part, or None."""
+        """Return the type of an object's declared field, or None."""
         for field in self.fields:
             if field.name == name:
                 return field.type
@@ -115,14 +114,16 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class TypeFacts(msgspec.Struct, frozen=True):
-    """What clients see of a kind: HTTP type id; PostgreSQL's OID, OID of its array, name and length in bytes."""
+    """The identifiers of a kind that clients see: the HTTP type id, and PostgreSQL's OID, array OID, name and byte
+    length.
+    """
 
     http_id: int
     oid: int
     array_oid: int
     pg_name: str
     pg_length: int
-    #: The lower type of an operation is cast to the higher one (CrateDB: precedence of DataTypes).
+    #: In an operation, the type with the lower precedence is cast to the higher (CrateDB's DataTypes).
     precedence: int
 
 
@@ -157,7 +158,7 @@ TYPE_FACTS: Final[dict[str, TypeFacts]] = {
     "float_vector": TypeFacts(28, 1021, 1021, "_float4", -1, 28),
     "bit": TypeFacts(25, 1560, 1561, "bit", -1, 29),
     "oidvector": TypeFacts(21, 30, 1013, "oidvector", -1, 30),
-    # PostgreSQL's alone. Over HTTP they have the id of the nearest type that CrateDB's clients know.
+    # Types that only PostgreSQL has. Over HTTP they get the id of the closest type that CrateDB clients know.
     "time without time zone": TypeFacts(4, 1083, 1183, "time", 8, 3),
     "bytea": TypeFacts(4, 17, 1001, "bytea", -1, 31),
     "jsonb": TypeFacts(26, 3802, 3807, "jsonb", -1, 32),
@@ -172,33 +173,34 @@ INTEGER_DIGITS: Final = {"byte": 3, "smallint": 5, "integer": 10, "bigint": 19}
 #: Digits of the widest decimal that Arrow has (256 bits).
 DECIMAL_DIGITS_MAX: Final = 76
 NUMERIC_KINDS: Final = INTEGER_KINDS | {"real", "double precision", "numeric"}
-#: Kinds of which equal values have the same text, and whose order is that of the texts.
+#: Kinds whose equal values have the same string, and whose values sort in the order of their strings.
 ORDERED_AS_TEXT: Final = frozenset({"uuid", "bytea", "time without time zone"})
-#: Types that are made of labels or of other types. Equal values have the same text, but their order is not that of the texts.
+#: Kinds defined by labels or other types. Equal values have the same string, but do not sort in string order.
 CONSTRUCTED_KINDS: Final = frozenset({"enum", "composite", "range"})
 JSON_TEXT_KINDS: Final = frozenset({"json", "jsonb"})
 TIMESTAMP_KINDS: Final = frozenset({"timestamp with time zone", "timestamp without time zone"})
-#: Kinds whose equal values have the same bytes, so that no function or hash tells them apart, as it could 0.0 and -0.0.
+#: Kinds whose equal values have identical bytes, so no function or hash can distinguish them (unlike 0.0 and -0.0).
 IDENTICAL_KINDS: Final = INTEGER_KINDS | TIMESTAMP_KINDS | {"boolean", "text", "ip", "date"}
 
 UNDEFINED: Final = DataType("undefined")
-#: A part of an object that nothing declares and that no place in the statement gives a type: computed as an object is,
-#: as JSON text, but it may be any JSON value, and clients are told that its type is undefined.
+#: The type of an undeclared object key whose context gives it no type. It is represented as JSON text like an object,
+#: but may be any JSON value, and clients see its type as undefined.
 ANY_JSON: Final = DataType("object", policy="any")
 BOOLEAN: Final = DataType("boolean")
 BYTE: Final = DataType("byte")
 SMALLINT: Final = DataType("smallint")
 INTEGER: Final = DataType("integer")
 BIGINT: Final = DataType("bigint")
-#: An integer in all but the number PostgreSQL's clients see: asyncpg reads the catalog with built-in codecs only, and
-#: arrays of oids are one of the two arrays it has a codec for (the other is text).
+#: An integer that differs only in the OID that PostgreSQL clients see. asyncpg reads the catalog with built-in codecs
+#: only, and it has array codecs only for oid and text.
 OID: Final = DataType("integer", policy="oid")
 REAL: Final = DataType("real")
 DOUBLE: Final = DataType("double precision")
 NUMERIC: Final = DataType("numeric")
 TEXT: Final = DataType("text")
 CHARACTER: Final = DataType("character", length=1)
-#: Types of PostgreSQL's catalog, which differ from ``character``, ``text`` and ``smallint[]`` in what its clients are told. A vector begins at 0.
+#: Types of PostgreSQL's catalog. They differ from ``character``, ``text`` and ``smallint[]`` in the OID that clients
+#: see. A vector is indexed from 0.
 CATALOG_CHAR: Final = DataType("character", length=1, policy="catalog")
 CATALOG_NAME_TYPE: Final = DataType("text", policy="catalog")
 INT2VECTOR: Final = DataType("array", element=SMALLINT, policy="catalog")
@@ -213,7 +215,7 @@ JSON: Final = DataType("json")
 JSONB: Final = DataType("jsonb")
 BYTEA: Final = DataType("bytea")
 TIME: Final = DataType("time without time zone")
-#: An ``ip`` that PostgreSQL's clients are told to be an ``inet``.
+#: An ``ip`` that PostgreSQL clients see as ``inet``.
 INET: Final = DataType("ip", policy="inet")
 REGCLASS: Final = DataType("regclass")
 REGPROC: Final = DataType("regproc")
@@ -238,7 +240,7 @@ RANGES: Final = {
     )
 }
 
-#: Every spelling accepted in SQL → type. Parameters (``varchar(3)``, ``numeric(5,2)``) are added by the analyzer.
+#: The type for each name accepted in SQL. The analyzer adds parameters (``varchar(3)``, ``numeric(5,2)``).
 TYPE_NAMES: Final[dict[str, DataType]] = {
     "boolean": BOOLEAN, "bool": BOOLEAN,
     "byte": BYTE, "char": CHARACTER, "\"char\"": CHARACTER, "character": CHARACTER, "bpchar": CHARACTER,
@@ -268,24 +270,27 @@ def array_of(element: DataType) -> DataType:
 
 
 def row_of(types: Iterable[DataType]) -> DataType:
-    """The composite type of ``ROW(…)``, which has no name."""
+    """Return the anonymous composite type of ``ROW(…)`` with these attribute types."""
     attributes = tuple(Field(f"f{number}", kind) for number, kind in enumerate(types, 1))
     return DataType("composite", named=NamedType("pg_catalog", "record", RECORD_OID, attributes=attributes))
 
 
 def is_anonymous(data_type: DataType) -> bool:
+    """Return True if this is the unnamed composite type of a ``ROW(…)`` expression."""
     return data_type.named is not None and data_type.named.oid == RECORD_OID
 
 
 def innermost(data_type: DataType) -> DataType:
-    """The element type of an array of any depth; any other type as it is."""
+    """Return the element type of an array of any depth, or the type itself if it is not an array."""
     while data_type.element is not None:
         data_type = data_type.element
     return data_type
 
 
 def is_open(data_type: DataType) -> bool:
-    """Whether no value has told yet what it, or what its elements are (a column that only ever was ``[]``)."""
+    """Return True if the type, or its element type, is still undefined, as for a column that has only
+    ever held ``[]``.
+    """
     while data_type.element is not None:
         data_type = data_type.element
     return data_type.kind == "undefined"
@@ -296,26 +301,33 @@ def numeric(precision: int, scale: int = 0) -> DataType:
 
 
 def bounded_numeric(digits: int, scale: int) -> DataType:
-    """A numeric without precision whose values fit a decimal of so many digits; of any size if no decimal holds them."""
+    """Return an unconstrained numeric type whose values are known to fit ``digits`` and ``scale``.
+
+    If no Arrow decimal is that wide, the result is the numeric of unlimited size.
+    """
     digits = max(digits, scale, 1)
     return DataType("numeric", bounds=(digits, scale)) if digits <= DECIMAL_DIGITS_MAX else NUMERIC
 
 
 def numeric_of(text: str) -> DataType:
-    """The numeric without precision that holds the number of a canonical decimal text."""
+    """Return the unconstrained numeric type with just enough digits for this canonical decimal string."""
     whole, _, fraction = text.removeprefix("-").partition(".")
     return bounded_numeric(len(whole.lstrip("0")) + len(fraction), len(fraction))
 
 
 def unbounded(data_type: DataType) -> DataType:
-    """The type for values of any size: a numeric, or an array of them, forgets its bounds."""
+    """Return the type without the known digit bounds of a numeric (or array of numerics), so it holds values of any
+    size.
+    """
     if data_type.element is not None:
         return array_of(unbounded(data_type.element))
     return NUMERIC if data_type.bounds is not None else data_type
 
 
 def decimal_digits(data_type: DataType) -> tuple[int, int] | None:
-    """Digits and scale of a decimal that holds every value of a whole number or numeric; None if none is known."""
+    """Return the (digits, scale) of a decimal that holds every value of an integer or numeric type, or
+    None if unknown.
+    """
     if data_type.kind in INTEGER_DIGITS:
         return INTEGER_DIGITS[data_type.kind], 0
     if data_type.kind != "numeric":
@@ -323,12 +335,15 @@ def decimal_digits(data_type: DataType) -> tuple[int, int] | None:
     return data_type.bounds if data_type.precision is None else (data_type.precision, data_type.scale or 0)
 
 
-#: Whole numbers beyond 64 bits, as columns can have them.
+#: The column type for integers beyond 64 bits.
 LONG_INTEGER: Final = numeric(38)
 
 
 def stored_common_type(left: DataType, right: DataType) -> DataType:
-    """The type of a new column that has values of both: long whole numbers beside fractions are double precision."""
+    """Return the type for a new column that receives values of both types.
+
+    This is their common type, except that very large integers mixed with fractions become double precision.
+    """
     common = common_type(left, right)
     return DOUBLE if common.kind == "numeric" and common.precision is None else common
 
@@ -342,6 +357,7 @@ def object_of(fields: tuple[Field, ...], policy: str = "dynamic") -> DataType:
 
 
 def facts(data_type: DataType) -> TypeFacts:
+    """Return the HTTP id, the PostgreSQL OIDs and the precedence of a type."""
     if data_type.policy == "inet":
         return _INET_FACTS
     if (named := data_type.named) is not None and named.oid != RECORD_OID:
@@ -352,7 +368,7 @@ def facts(data_type: DataType) -> TypeFacts:
 
 
 def http_type_id(data_type: DataType) -> int | list[object]:
-    """The id in ``col_types``: a number, or ``[100, inner]`` for an array."""
+    """Return the type's id in ``col_types`` of an HTTP reply: a number, or ``[100, inner]`` for an array."""
     if data_type.kind == "array":
         assert data_type.element is not None
         return [100, http_type_id(data_type.element)]
@@ -366,9 +382,10 @@ _TEXT_ARRAY_OID: Final = 1009
 
 
 def type_oid(data_type: DataType) -> int:
-    """PostgreSQL's OID. Nested arrays and arrays of objects are json, as in CrateDB.
+    """Return the type's PostgreSQL OID. Nested arrays and arrays of objects are json, as in CrateDB.
 
-    An array of text is ``_text`` (CrateDB: ``_varchar``): every client has a codec for it, asyncpg for no other.
+    An array of text is ``_text`` (CrateDB uses ``_varchar``): every client has a codec for it, and asyncpg has no
+    other.
     """
     if data_type.policy == "catalog":
         return _CATALOG_OIDS[data_type.kind][0]
@@ -390,10 +407,10 @@ def type_oid(data_type: DataType) -> int:
 
 
 def common_type(left: DataType, right: DataType) -> DataType:
-    """The type both operands of an operation are cast to: the one of higher precedence.
+    """Return the type to which both operands of an operation are cast: the one with the higher precedence.
 
-    Whether that cast is allowed is the analyzer's question. Arrays combine element-wise; objects keep the left type's
-    parts, promoted if both are numbers, and add the right's.
+    The analyzer decides whether that cast is allowed. Arrays combine element-wise. Objects keep the left type's fields,
+    promoted if both sides are numbers, and add the right type's fields.
     """
     if left == right or right.kind == "undefined" or right == ANY_JSON:
         return left if left.kind != "undefined" else right
@@ -418,7 +435,7 @@ def common_type(left: DataType, right: DataType) -> DataType:
         if left.kind == "ip":
             return left
         if left.length is None or right.length is None or left.kind == "bit":
-            return DataType(left.kind)  # Bit strings are never filled up.
+            return DataType(left.kind)  # Bit strings are never padded.
         return left if left.length >= right.length else right
     higher = left if TYPE_FACTS[left.kind].precedence > TYPE_FACTS[right.kind].precedence else right
     if higher.kind == "numeric" and left.is_numeric and right.is_numeric:
@@ -427,24 +444,24 @@ def common_type(left: DataType, right: DataType) -> DataType:
 
 
 def _common_key_type(left: DataType, right: DataType) -> DataType:
-    """Return the type of a key that two objects have. Numbers are promoted, so that no fraction is cut off."""
+    """Return the common type of a key that two object types both have. Numbers are promoted, so no fraction is lost."""
     if left.element is not None and right.element is not None:
         return array_of(_common_key_type(left.element, right.element))
     if left.kind == right.kind == "object" or (left.is_numeric and right.is_numeric):
         return common_type(left, right)
-    # A string beside a number or a boolean: each object keeps the JSON value that it has.
+    # A string mixed with a number or a boolean: each object keeps its own JSON value.
     are_scalars = all(one.is_numeric or one.kind in ("text", "boolean") for one in (left, right))
     return UNDEFINED if are_scalars and left.kind != right.kind else left
 
 
 def _common_numeric(left: DataType, right: DataType) -> DataType:
-    """The numeric that holds the values of both as they are."""
+    """Return a numeric type that holds the values of both types exactly."""
     first, second = decimal_digits(left), decimal_digits(right)
     if first is None or second is None:
         return NUMERIC
     scale = max(first[1], second[1])
     digits = max(first[0] - first[1], second[0] - second[1]) + scale
-    # The type of a column before one that only has its bounds: a bare column can be looked up.
+    # Prefer a column's declared type to one that only has bounds: a column without a cast can be used for lookups.
     fitting = [
         one for one, known in ((left, first), (right, second)) if known == (digits, scale) and not one.is_integer
     ]

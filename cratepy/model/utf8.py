@@ -1,8 +1,9 @@
-"""Texts in Arrow arrays that are not UTF-8: found quickly, named, and mended.
+"""Detects, reports and repairs invalid UTF-8 in Arrow string arrays.
 
-Arrow takes whatever bytes it is given for a text (its readers of JSON and Parquet do not look), and everything behind it
-believes them: Python cannot decode such a text, and the engine's behaviour is undefined. So arrays that come from outside
-are looked at where rows are completed and again before they are logged. A column of ASCII costs 0.05 ns a byte.
+Arrow accepts any bytes as a string (its JSON and Parquet readers do not validate), and later code trusts them: Python
+cannot decode such a string, and the engine's behaviour is undefined. Arrays from outside are therefore checked when
+their rows are completed, and again before they are written to the translog. Checking an ASCII column costs 0.05 ns per
+byte.
 """
 
 from __future__ import annotations
@@ -12,22 +13,22 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-#: For fewer rows Arrow's own check is faster than numpy begins.
+#: For fewer rows, Arrow's own validation is faster than NumPy's startup cost.
 _MANY_ROWS: Final = 256
-#: Numbers of Arrow's types: to ask the type itself takes ten times as long, for each column of each batch.
+#: Arrow's type ids. Asking the type itself takes ten times as long, for each column of each batch.
 _LIST: Final = pa.list_(pa.null()).id
 _TEXTS: Final = frozenset([pa.string().id, pa.string_view().id, pa.large_string().id])
 
 
 def holds_text(arrow_type: pa.DataType) -> bool:
-    """Whether arrays of the type have characters somewhere."""
+    """Return True if the Arrow type is a string type, or a list of strings of any depth."""
     while arrow_type.id == _LIST:
         arrow_type = arrow_type.value_type
     return arrow_type.id in _TEXTS
 
 
 def is_utf8(array: pa.Array) -> bool:
-    """Whether all texts of the array are UTF-8; so are those of an array without any."""
+    """Return True if every string in the array is valid UTF-8, or if it has no strings."""
     if not holds_text(array.type) or (len(array) >= _MANY_ROWS and _is_ascii(array)):
         return True
     try:
@@ -38,7 +39,7 @@ def is_utf8(array: pa.Array) -> bool:
 
 
 def _is_ascii(array: pa.Array) -> bool:
-    """Whether that is plain to see: False decides nothing."""
+    """Return True if a quick check shows that a ``string`` array is all ASCII. False is inconclusive."""
     if not pa.types.is_string(array.type):
         return False
     _, offsets, characters = array.buffers()
@@ -49,13 +50,17 @@ def _is_ascii(array: pa.Array) -> bool:
 
 
 def bad_texts(array: pa.Array) -> dict[int, str]:
-    """Row → what is wrong with its text, or with one of the texts of its list; slow, but only if something is."""
+    """Return an error description by row index, for each row whose string (or list of strings) is invalid UTF-8.
+
+    This is slow only if there is such a row.
+    """
     if is_utf8(array):
         return {}
     return _bad_rows(array)
 
 
 def _bad_rows(array: pa.Array) -> dict[int, str]:
+    """Decode every string of the array, and return an error description by row index for the invalid ones."""
     values = array.cast(_as_binary(array.type)).to_pylist()
     return {row: why for row, value in enumerate(values) if (why := _why_bad(value)) is not None}
 
@@ -65,6 +70,7 @@ def _as_binary(arrow_type: pa.DataType) -> pa.DataType:
 
 
 def _why_bad(value: Any) -> str | None:
+    """Describe the first invalid UTF-8 byte in a bytes value or nested list of them, or return None if it is valid."""
     if isinstance(value, list):
         return next((why for item in value if (why := _why_bad(item)) is not None), None)
     try:
@@ -76,11 +82,14 @@ def _why_bad(value: Any) -> str | None:
 
 
 def mended(array: pa.Array) -> pa.Array:
-    """The array with each byte that is not UTF-8 written as ``\\xe9``, so that nothing of the text is lost."""
+    r"""Return the array with each invalid UTF-8 byte written as an escape such as ``\xe9``, so that no information is
+    lost.
+    """
     return pa.array([_mended(value) for value in array.cast(_as_binary(array.type)).to_pylist()], array.type)
 
 
 def _mended(value: Any) -> Any:
+    """Decode a bytes value, or a nested list of them, escaping each invalid UTF-8 byte."""
     if isinstance(value, list):
         return [_mended(item) for item in value]
     return None if value is None else str(value, "utf-8", "backslashreplace")

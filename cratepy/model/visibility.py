@@ -1,6 +1,6 @@
-"""Reduces a cluster state to the objects that one user may know of.
+"""Filters a cluster state to the objects that one user may see.
 
-System tables, catalog functions and the look-up of type names all use this one filter.
+System tables, catalog functions and the lookup of type names all use this filter.
 """
 
 from __future__ import annotations
@@ -14,9 +14,11 @@ from cratepy.model.types import type_oid
 
 
 def filter_visible(state: ClusterState, access: Access) -> ClusterState:
-    """Returns the state without the objects on which the user has no privilege, and without the mirrors of resizes.
+    """Return the state without the objects on which the user has no privilege, and without the targets of running
+    resizes.
 
-    A type stays visible if a visible table, function or composite type uses it. The cost is linear in the objects.
+    A type stays visible if a visible table, function or composite type uses it. The cost is linear in the number of
+    objects.
     """
     if access.is_superuser and not any(table.definition.is_hidden for table in state.tables.values()):
         return state

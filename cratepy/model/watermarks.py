@@ -1,8 +1,8 @@
-"""Disk watermarks: how full the disk of a node may be before copies avoid it, leave it, and take no more rows.
+"""Compares a disk's usage with the watermarks above which a node gets no new shard copies, loses them, or blocks
+writes.
 
-In: the cluster's settings and the size of a disk. Out: whether it is above a watermark, and the highest one that it is above. The settings are
-CrateDB's: a share that is used, or bytes that are free. While a watermark has its default, the disk must also have little space left in
-bytes: a tenth of a big disk is room enough.
+The settings are CrateDB's: either a used fraction or a number of free bytes. While a watermark has its default value,
+the disk must also be low on free bytes, because a tenth of a large disk is plenty of space.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from typing import Final
 from cratepy import limits
 from cratepy.model.state import ClusterState
 
-#: From the lowest to the highest: the setting, the default share that is used, and the free bytes above which the default is not reached.
+#: From lowest to highest: the setting, its default percentage, and the free bytes above which the default does not
+#: apply.
 LEVELS: Final = {
     "low": ("cluster.routing.allocation.disk.watermark.low", 85, 20 * limits.GIB),
     "high": ("cluster.routing.allocation.disk.watermark.high", 90, 10 * limits.GIB),
@@ -25,7 +26,7 @@ _SIZE_BYTES: Final = {None: 1, "b": 1, "kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 
 
 
 def levels_reached(state: ClusterState, *, total: int, free: int) -> Iterator[str]:
-    """The watermarks that a disk is above, the lowest first."""
+    """Yield the names of the watermarks that a disk exceeds, lowest first."""
     if state.setting("cluster.routing.allocation.disk.threshold_enabled") is False:
         return
     for level, (name, percent, room) in LEVELS.items():
@@ -40,12 +41,14 @@ def levels_reached(state: ClusterState, *, total: int, free: int) -> Iterator[st
 
 
 def is_above(watermark: str, *, total: int, free: int) -> bool:
-    """Whether a disk is fuller than a watermark: a share that is used (``85%``, ``0.85``), or bytes that are free (``5gb``)."""
+    """Return True if a disk exceeds a watermark, given as a used fraction (``85%``, ``0.85``) or as free bytes
+    (``5gb``).
+    """
     text = watermark.strip().lower()
     if text.endswith("%"):
         return 100 * (total - free) > float(text[:-1]) * total
     found = _SIZE.match(text)
-    assert found is not None, watermark  # SET GLOBAL takes no other
+    assert found is not None, watermark  # SET GLOBAL accepts no other format
     number = float(found[1])
     if found[2] is None and number <= 1:
         return total - free > number * total

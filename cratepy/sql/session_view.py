@@ -1,7 +1,7 @@
-"""What the compiler may know of a client's session: its user, its search path, its settings.
+"""Defines the compiler's view of a client session: its user, search path and settings.
 
-The session itself lives in ``server``; a statement is compiled against this frozen view, so the same text under the same
-view and cluster state always gives the same plan (it is part of the key of the plan cache).
+The session itself lives in ``server``. A statement is compiled against this immutable view, so the same text, view and
+cluster state always give the same plan. The view is part of the plan cache's key.
 """
 
 from __future__ import annotations
@@ -16,17 +16,19 @@ from cratepy.model.schema import SettingValue
 
 
 class SessionView(msgspec.Struct, frozen=True, kw_only=True):
-    """``settings`` holds values that differ from the defaults only, by their PostgreSQL / CrateDB names."""
+    """The session state that compilation depends on. ``settings`` has only non-default values, by their SQL names."""
 
     user: str = "crate"
     search_path: tuple[str, ...] = DEFAULT_SEARCH_PATH
     settings: Mapping[str, SettingValue] = {}
-    #: Of the sessions that serve ``/_blobs``.
+    #: True for the internal sessions that serve ``/_blobs``.
     sees_blob_parts: bool = False
-    #: The files that were looked at for this statement.
+    #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
 
     @property
     def fails_on_unknown_object_key(self) -> bool:
-        """``error_on_unknown_object_key``: a key that a dynamic object does not declare is an error (the default)."""
+        """True (the default) if reading an undeclared key of a dynamic object is an error:
+        ``error_on_unknown_object_key``.
+        """
         return self.settings.get("error_on_unknown_object_key", True) is not False

@@ -10,7 +10,10 @@ Construct = Callable[[int], str]
 
 
 def nest(template: str, innermost: str, levels: int) -> str:
-    """Put the text in place of ``@`` again and again. ``#`` stands for the number of the level."""
+    """Nest a template ``levels`` times around ``innermost``.
+
+    ``@`` is the inner text, and ``#`` the number of the level.
+    """
     text = innermost
     for level in range(levels):
         text = template.replace("#", str(level)).replace("@", text)

@@ -1,7 +1,7 @@
-"""The engine keeps to the memory of the node, whether a kernel, its own SQL or an operator enlarges a batch.
+"""The engine stays within the node's memory, whether a kernel, its own SQL or an operator enlarges a batch.
 
-The memory of the engine cannot be traced from Python. These tests look at the bytes of the batches that it gives, and
-at refusals of fragments that would succeed without the checks.
+The engine's memory cannot be traced from Python. These tests check the sizes of the batches that it returns, and that
+it refuses fragments which would succeed without the checks.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def _small_node() -> Iterator[None]:
 
 
 def shared_texts(rows: int = ROWS) -> FragmentInput:
-    """All rows refer to the same text, as they do after a join."""
+    """Return an input whose rows all refer to the same string, as they do after a join."""
     texts = take(pa.array(["a" * TEXT_BYTES], pa.string_view()), np.zeros(rows, np.int64))
     return FragmentInput(COLUMNS, [[pa.record_batch([texts, pa.array(range(rows), pa.int32())], ["c1", "c2"])]])
 
@@ -95,7 +95,7 @@ def assert_small_batches(batches: list[pa.RecordBatch], rows: int = ROWS) -> Non
 
 
 def vectorized_calls() -> Iterator[Call]:
-    """Yield a call of each function with engine SQL or a kernel that makes a text or an array of a text."""
+    """Yield a call of each function with engine SQL or a kernel that turns a string into a string or an array."""
     for declaration in SCALARS:
         for types, result in calls_of(declaration) if declaration.sql or declaration.arrow else ():
             if types[0] == TEXT and set(types) <= {TEXT, INTEGER} and has_variable_size(result):
@@ -110,7 +110,7 @@ def vectorized_calls() -> Iterator[Call]:
     [*vectorized_calls(), call("split_part", S, lit("b", TEXT), lit(1), result=TEXT)],
     ids=lambda expression: expression.function,
 )
-def test_a_function_copies_shared_texts_in_short_batches(engine: Engine, expression: Call) -> None:
+def test_a_function_copies_shared_strings_in_short_batches(engine: Engine, expression: Call) -> None:
     assert_small_batches(run(engine, Project(LEAF, (item(3, expression),)), shared_texts()))
 
 
@@ -128,7 +128,7 @@ def test_many_short_batches_of_wide_rows_stop_at_a_full_node(engine: Engine, mon
         run(engine, Project(LEAF, (item(3, joined),)), numbers(ROWS))
 
 
-def test_doubling_a_text_in_the_engine_ends_at_the_limit(engine: Engine) -> None:
+def test_doubling_a_string_in_the_engine_stops_at_the_limit(engine: Engine) -> None:
     relation: Relation = LEAF
     text = S
     for number in range(10, 32):
@@ -151,14 +151,14 @@ def test_the_separators_of_string_agg_are_counted(engine: Engine, expression: Ex
 
 
 @pytest.mark.parametrize(("function", "result"), [("array_agg", array_of(INTEGER)), ("median", DOUBLE)])
-def test_a_window_may_not_gather_all_rows_for_each_row(engine: Engine, function: str, result: Any) -> None:
+def test_a_window_function_may_not_collect_all_rows_for_each_row(engine: Engine, function: str, result: Any) -> None:
     relation = WindowCalculation(LEAF, (item(3, Window(function, (N,), result)),))
     assert len(rows_of(engine, relation, numbers(100))) == 100
     with pytest.raises(CircuitBreaking):
         run(engine, relation, numbers(2_500))
 
 
-def test_a_growing_window_is_gathered_in_short_batches(engine: Engine) -> None:
+def test_a_growing_window_is_collected_in_short_batches(engine: Engine) -> None:
     growing = Window("array_agg", (N,), array_of(INTEGER), order_by=(SortKey(N),))
     assert_small_batches(run(engine, WindowCalculation(LEAF, (item(3, growing),)), numbers(1_000)), 1_000)
 
@@ -178,7 +178,7 @@ def test_a_join_repeats_a_long_array_in_short_batches(engine: Engine) -> None:
     assert_small_batches(run(engine, joined, rows_input(columns, [(list(range(2_000)),)]), numbers(ROWS)))
 
 
-def test_a_join_repeats_a_gathered_array_in_short_batches(engine: Engine) -> None:
+def test_a_join_repeats_an_aggregated_array_in_short_batches(engine: Engine) -> None:
     other = (OutputColumn(5, "s", TEXT), OutputColumn(6, "n", INTEGER))
     array = item(7, aggregate("array_agg", Column(6, "n", INTEGER), result=array_of(INTEGER)))
     joined = Join(kind="cross", left=Aggregation(ExchangeInput(1, other), (), (array,)), right=LEAF, condition=None)
@@ -186,7 +186,7 @@ def test_a_join_repeats_a_gathered_array_in_short_batches(engine: Engine) -> Non
     assert_small_batches(run(engine, joined, given, numbers(ROWS)))
 
 
-def test_a_write_counts_a_shared_text_for_each_row(engine: Engine) -> None:
+def test_a_write_counts_a_shared_string_once_for_each_row(engine: Engine) -> None:
     constant = item(3, lit("x" * 100_000, TEXT))
     assert len(evaluate(engine, (constant,), {}, 5, CONTEXT, {})[0]) == 5
     with pytest.raises(CircuitBreaking, match="the values of a write"):
@@ -199,7 +199,7 @@ def test_a_write_does_not_skip_rows_for_lack_of_memory(engine: Engine) -> None:
         evaluate(engine, (repeated,), {2: pa.array([1, 1_000_000], pa.int32())}, 2, CONTEXT, {})
 
 
-def test_a_row_that_repeats_a_long_text_is_refused() -> None:
+def test_a_row_that_repeats_a_long_string_is_refused() -> None:
     (batch,) = shared_texts(1).partitions[0]
     with pytest.raises(CircuitBreaking, match="a row of the result"):
         rows_per_slice(pa.record_batch([batch.column(0)] * 200, [str(place) for place in range(200)]), limits.MIB)
@@ -239,7 +239,7 @@ def test_a_series_of_timestamps_ends_with_its_limit(engine: Engine, monkeypatch:
     assert len(rows_of(engine, Limit(child=series, count=lit(3)))) == 3
 
 
-def test_the_engine_does_not_sleep_again_after_the_statement_has(
+def test_the_engine_does_not_repeat_a_sleep_that_the_statement_has_already_done(
     engine: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waits: list[float] = []
@@ -250,6 +250,6 @@ def test_the_engine_does_not_sleep_again_after_the_statement_has(
         run(engine, Project(ONE_ROW, (item(3, call("pg_sleep", lit(-1.0, DOUBLE))),)))
 
 
-def test_a_long_pattern_of_like_is_not_given_to_the_engine(engine: Engine) -> None:
+def test_a_long_like_pattern_is_not_passed_to_the_engine(engine: Engine) -> None:
     tested = call("op_like", S, lit("_" * 12_000, TEXT), result=BOOLEAN)
     assert rows_of(engine, Project(LEAF, (item(3, tested),)), numbers(1)) == [(False,)]

@@ -42,7 +42,10 @@ DEEP: Final = frozenset({"set operations", "subqueries in rows", "nested correla
 
 
 def _smaller_size(name: str, *, is_long: bool) -> int:
-    """Small operands and filters are copied, so the first levels do grow quickly. The short form starts above them."""
+    """Return the smaller of the two sizes to compare.
+
+    Small operands and filters are copied, so the first levels do grow quickly. The short form starts above them.
+    """
     if not is_long:
         return 9 if name == "doubling with filters" else 6
     if name in DEEP:
@@ -59,7 +62,9 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
 
 
 @pytest.mark.parametrize("name", CONSTRUCTS)
-def test_costs_grow_with_the_statement(name: str, engine: Engine, request: pytest.FixtureRequest) -> None:
+def test_compile_costs_grow_in_proportion_to_the_statement(
+    name: str, engine: Engine, request: pytest.FixtureRequest
+) -> None:
     is_long = request.config.getoption("--long")
     size = _smaller_size(name, is_long=is_long)
     for nodes in (1, 3) if is_long else (1,):
@@ -70,7 +75,7 @@ def test_costs_grow_with_the_statement(name: str, engine: Engine, request: pytes
 
 
 @pytest.mark.parametrize("name", INHERENTLY_EXPONENTIAL)
-def test_what_has_to_double_at_each_level_is_refused(name: str, engine: Engine) -> None:
+def test_a_statement_that_must_double_at_each_level_is_refused(name: str, engine: Engine) -> None:
     construct, message = INHERENTLY_EXPONENTIAL[name]
     assert measure(construct(2), engine)
     with pytest.raises(SQLParseError, match=message):
@@ -97,7 +102,7 @@ def _is_bound(plan: QueryPlan) -> bool:
     return any(isinstance(part, Call) and part.function == BIND for part in subexpressions(_selected(plan)))
 
 
-def test_an_ordinary_operand_is_copied_so_that_its_comparisons_can_be_seen() -> None:
+def test_a_simple_operand_is_copied_so_that_its_comparisons_stay_visible() -> None:
     assert not _is_bound(compile_query(LISTS["branches"](300)))
     assert not _is_bound(compile_query("SELECT abs(a - g) * 2 BETWEEN 1 AND 5 FROM ta"))
     assert _is_bound(compile_query("SELECT random() BETWEEN 1 AND 5 FROM ta"))
@@ -125,7 +130,7 @@ def test_a_node_of_an_earlier_version_gets_copies_of_bound_operands() -> None:
         copy_bound_operands(_nested_case_of_a_parameter(20))
 
 
-def test_folding_computes_a_value_once_that_is_too_large_for_the_plan() -> None:
+def test_folding_computes_a_value_only_once_even_if_it_is_too_large_for_the_plan() -> None:
     def calls(levels: int) -> int:
         expression: Expression = Call("repeat", (Literal("x", TEXT), Literal(100_000, INTEGER)), TEXT)
         for _ in range(levels):

@@ -1,8 +1,9 @@
 """No function of the registry, and no cast, can exceed the memory of a node with small arguments.
 
 The tests walk the registry, so a new function is covered without a change here. The node has 2 MiB and the arguments
-have some 20 kB: whatever multiplies its arguments, or takes a hundred bytes for each of theirs, has to be predicted in
-``cratepy.functions.growth``. The short form draws a few calls of each function, the long form (``make costs``) many.
+have about 20 kB. Any function that multiplies the size of its arguments, or uses a hundred bytes for each of their
+bytes, needs a prediction in ``cratepy.functions.growth``. The short form samples a few calls of each function, and the
+long form (``make costs``) many.
 """
 
 from __future__ import annotations
@@ -57,9 +58,10 @@ VALUES: dict[str, list[Any]] = {
     "timestamp without time zone": [0],
     "date": [0],
 }
-#: Only the planner calls these, with pairs or with the attributes of a composite type. They hold what they are given.
+#: Only the planner calls these, with pairs or the attributes of a composite type. Their results are as large as their
+#: inputs.
 PLANNED = frozenset({"_row", "_json_of_pairs", "_jsonb_of_pairs"})
-#: A call of each predicted function that would make megabytes; drawing might miss them.
+#: A call of each predicted function that would produce megabytes. Random sampling might miss these.
 ENLARGING: dict[str, tuple[Any, ...]] = {
     "repeat": ("a" * SIZE, 500),
     "replace": ("a" * SIZE, "a", "b" * 500),
@@ -148,7 +150,9 @@ def is_long(request: pytest.FixtureRequest) -> bool:
     [one for one in SCALARS if one.is_deterministic and one.name not in PLANNED and any(calls_of(one))],
     ids=lambda one: one.name,
 )
-def test_a_function_keeps_to_the_memory_of_the_node(declaration: Declaration, request: pytest.FixtureRequest) -> None:
+def test_a_function_stays_within_the_memory_of_the_node(
+    declaration: Declaration, request: pytest.FixtureRequest
+) -> None:
     chance, overloads = random.Random(declaration.name), list(calls_of(declaration))
     for number in range(150 if is_long(request) else 2):
         types, result = chance.choice(overloads)
@@ -173,7 +177,7 @@ def test_a_power_with_an_exponent_beyond_floats_is_refused() -> None:
     assert "more than the limit" in str(measure(lambda: value_of(call, NO_COLUMNS, CONTEXT)).error)
 
 
-def test_the_tables_of_growth_name_functions_of_the_registry() -> None:
+def test_the_growth_tables_name_only_registered_functions() -> None:
     for name in (*growth.PREDICTIONS, *growth.WORK, *growth.SELECTING, *growth.COPYING_IN_ENGINE):
         assert declaration_of(name).name == name
 
@@ -185,7 +189,7 @@ def cast_targets() -> list[DataType]:
 
 
 @pytest.mark.parametrize("target", cast_targets(), ids=lambda target: target.name)
-def test_a_cast_keeps_to_the_memory_of_the_node(target: DataType) -> None:
+def test_a_cast_stays_within_the_memory_of_the_node(target: DataType) -> None:
     texts = [
         "1",
         "1" * SIZE,
@@ -221,7 +225,7 @@ def test_repeated_doubling_ends_at_the_limit_of_a_value(name: str) -> None:
     assert outcome.peak_bytes <= MEMORY_BYTES
 
 
-def test_many_large_values_together_keep_to_the_memory_of_the_node() -> None:
+def test_many_large_values_together_stay_within_the_memory_of_the_node() -> None:
     padded = DataType("character", length=100_000)
     outcome = measure(lambda: [convert(str(number), TEXT, padded) for number in range(100)])
     assert "memory.limit" in str(outcome.error)

@@ -57,7 +57,7 @@ def test_an_endless_line_is_refused(codec: str, file_format: str, start: bytes, 
     assert outcome.peak_bytes < 10 * limits.MIB
 
 
-def test_a_file_that_inflates_a_thousandfold_is_read_in_pieces() -> None:
+def test_a_file_that_inflates_a_thousandfold_is_read_in_chunks() -> None:
     data = gzip.compress((b'{"a": "' + b"a" * 1_000 + b'"}\n') * 10_000) * 2
     outcome = measure(lambda: count_bytes(data, "json"))
     assert outcome.result == 2 * 10_000 * 1_010
@@ -66,7 +66,7 @@ def test_a_file_that_inflates_a_thousandfold_is_read_in_pieces() -> None:
 
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize("uses_dictionary", [False, True])
-def test_a_small_parquet_file_of_long_texts_is_decoded_in_short_batches(
+def test_a_small_parquet_file_of_long_strings_is_decoded_in_short_batches(
     tmp_path: Path, is_nested: bool, uses_dictionary: bool
 ) -> None:
     texts, path = pa.array(["x" * 20_000] * 500), tmp_path / "bomb.parquet"
@@ -78,7 +78,7 @@ def test_a_small_parquet_file_of_long_texts_is_decoded_in_short_batches(
     assert max(batch.nbytes for batch in batches) < limits.MIB
 
 
-def test_a_header_has_a_limit_of_columns() -> None:
+def test_a_header_with_too_many_columns_is_refused() -> None:
     header = ",".join(f"c{number}" for number in range(limits.FILE_COLUMNS_MAX + 1)).encode()
     assert "more than 10000 columns" in str(measure(lambda: count_bytes(header + b"\n1\n", "csv")).error)
 

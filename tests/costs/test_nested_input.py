@@ -46,7 +46,7 @@ def test_a_cast_of_nested_text_gives_a_value_or_is_refused(notation: str, target
 
 
 def test_a_stored_shape_of_many_collections_can_be_read() -> None:
-    """Earlier versions stored such shapes."""
+    """Such shapes exist in data that earlier versions stored."""
     shape = json.loads(COLLECTION * 150 + POINT + "]}" * 150)
     assert json.loads(JsonRows([OutputColumn(1, "x", SHAPE)]).encode([[shape]])) == [shape]
 

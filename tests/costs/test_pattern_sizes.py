@@ -46,23 +46,25 @@ def test_repetitions_are_counted_before_they_are_compiled(pattern: str) -> None:
 @pytest.mark.parametrize(
     "pattern", ["(a{50}){50}", "(" * 10 + "a" + ")+" * 10, r"(?:\X|[^b]\b){500}", "(?:(a)|b){1,9999}"]
 )
-def test_the_count_of_items_bounds_what_compiling_allocates(pattern: str) -> None:
+def test_the_item_count_bounds_the_memory_that_compiling_allocates(pattern: str) -> None:
     outcome = measure(lambda: compile_bounded(pattern))
     assert outcome.peak_bytes < 2 * ITEM_BYTES * outcome.result[1] + 64 * limits.KIB
 
 
-def test_counts_that_follow_each_other_do_not_multiply() -> None:
+def test_consecutive_repetition_counts_do_not_multiply() -> None:
     pattern = "[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}x{1000}y{1000}"
     assert patterns.compiled(pattern).fullmatch("12345678-1234-1234-1234-123456789abc" + "x" * 1000 + "y" * 1000)
 
 
-def test_compiled_patterns_are_kept_by_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_of_compiled_patterns_is_limited_by_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PATTERN_CACHE_ITEMS_MAX", 1_000)
     outcome = measure(lambda: [patterns.compiled(f"a{{{count}}}") and None for count in range(500, 530)])
     assert outcome.peak_bytes < 2_500 * ITEM_BYTES
 
 
-def test_a_like_of_quadratic_work_has_a_time_limit_and_leaves_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_like_with_quadratic_cost_has_a_time_limit_and_runs_off_the_event_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     like = row_function("op_like", (TEXT, TEXT), BOOLEAN)
     pattern = "%" + "a_" * 200 + "b%"
     assert like("a" * 20_000 + "b", pattern) is True
@@ -76,7 +78,7 @@ def test_a_like_of_quadratic_work_has_a_time_limit_and_leaves_the_event_loop(mon
 @pytest.mark.parametrize(
     ("text", "pattern"), [("a" * 200_000, "a"), ("a" * 10_000, "(?=(a*))"), ("a" * 200_000, "(a|b)*")], ids=range(3)
 )
-def test_matches_keep_to_the_memory_of_the_node(text: str, pattern: str) -> None:
+def test_regular_expression_matches_stay_within_the_memory_of_the_node(text: str, pattern: str) -> None:
     with small_node(16 * limits.MIB):
         outcome = measure(lambda: patterns.regexp_matches(text, pattern, "g"))
     assert outcome.error is not None

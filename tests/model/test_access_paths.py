@@ -1,4 +1,4 @@
-"""The setting that closes access paths knows their names, and what it keeps is what the entrances ask."""
+"""The setting ``closed_access_paths`` validates its names, and ``is_open`` reflects its value."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ def test_all_closes_every_path() -> None:
     assert not any(is_open(path, closed) for path in AccessPath)
 
 
-def test_an_unknown_name_is_refused_and_the_known_ones_are_told() -> None:
+def test_an_unknown_name_is_refused_with_a_list_of_the_known_ones() -> None:
     with pytest.raises(SQLParseError, match=r'Unknown access path "few". Known are: all, event_loop, key_reads, .*'):
         checked_paths("top_k, few")
 
 
-def test_the_manual_has_every_path() -> None:
+def test_the_manual_lists_every_access_path() -> None:
     manual = (Path(__file__).parents[2] / "docs/architecture/access-paths.md").read_text(encoding="utf-8")
     assert [line.split("`")[1] for line in manual.splitlines() if line.startswith("| `")] == list(AccessPath)

@@ -1,4 +1,4 @@
-"""SQL values ↔ Arrow arrays."""
+"""SQL values convert to Arrow arrays and back."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ ROUND_TRIPS: list[tuple[DataType, list[Any]]] = [
 
 @pytest.mark.parametrize(("data_type", "values"), ROUND_TRIPS, ids=lambda value: str(getattr(value, "name", "")))
 @pytest.mark.parametrize("at_rest", [False, True])
-def test_values_come_back_as_they_went(data_type: DataType, values: list[Any], at_rest: bool) -> None:
+def test_values_survive_a_round_trip_through_arrow(data_type: DataType, values: list[Any], at_rest: bool) -> None:
     array = to_arrow(values, data_type, at_rest=at_rest)
     assert from_arrow(array, data_type) == values
     for start in range(len(values) + 1):

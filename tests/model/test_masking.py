@@ -1,4 +1,4 @@
-"""Secrets do not stay in the texts of statements, right or wrong."""
+"""Secrets are masked in the text of statements, whether or not the statements are valid."""
 
 import pytest
 
@@ -53,7 +53,7 @@ VALUES = [
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_every_spelling_of_a_value_is_masked_in_every_place(place: str) -> None:
+def test_every_spelling_of_a_value_is_masked_in_every_position(place: str) -> None:
     for value in VALUES:
         text, secrets = split_secrets(place.format(value))
         assert "hush" not in text
@@ -84,7 +84,7 @@ def test_every_spelling_of_a_value_is_masked_in_every_place(place: str) -> None:
         "jdbc:postgresql://ann:it's hush@h/d",
     ],
 )
-def test_secrets_are_masked_in_addresses_and_in_broken_statements(text: str) -> None:
+def test_secrets_are_masked_in_urls_and_in_invalid_statements(text: str) -> None:
     assert "hush" not in masked(text)
 
 
@@ -99,16 +99,16 @@ def test_secrets_are_masked_in_addresses_and_in_broken_statements(text: str) -> 
         "INSERT INTO t VALUES ('https://h:1/a', 'a@b')",
     ],
 )
-def test_texts_without_secrets_stay_as_they_are(text: str) -> None:
+def test_statements_without_secrets_are_unchanged(text: str) -> None:
     assert masked(text) == text
 
 
-def test_a_secret_is_masked_wherever_the_limit_of_tokens_falls() -> None:
+def test_a_secret_is_masked_wherever_the_token_limit_falls() -> None:
     for before in range(limits.MASKED_TOKENS_MAX - 12, limits.MASKED_TOKENS_MAX + 1):
         for statement in ("CREATE USER u WITH (password /**/ = 'a' || 'hush')", "COPY t FROM 's3://a:hush@b/c'"):
             assert "hush" not in masked("x " * before + statement)
 
 
-def test_the_address_of_a_repository_is_shown_without_its_login() -> None:
+def test_the_url_of_a_repository_is_shown_without_its_credentials() -> None:
     repository = Repository(name="r", type="url", settings={"url": "https://ann:hush@h/r"})
     assert repository.shown_settings == {"url": "https://********@h/r"}

@@ -1,4 +1,4 @@
-"""The ordered form of a number sorts as the number does, and gives it back."""
+"""The sortable encoding of a number sorts in numeric order and decodes to the same number."""
 
 from __future__ import annotations
 
@@ -46,24 +46,24 @@ def texts() -> list[str]:
     return [*numbers, *(f"-{number}" for number in numbers if number != "0")]
 
 
-def test_texts_are_in_the_order_of_their_numbers() -> None:
+def test_encodings_sort_in_numeric_order() -> None:
     exact = Context(prec=WHOLE_DIGITS_MAX + FRACTION_DIGITS_MAX)
     by_text = sorted(texts(), key=ordered)
     for left, right in itertools.pairwise(by_text):
         assert exact.compare(Decimal(left), Decimal(right)) <= 0, (left[:50], right[:50])
 
 
-def test_a_number_comes_back_as_it_was() -> None:
+def test_a_number_survives_a_round_trip() -> None:
     for text in texts():
         assert plain(ordered(text)) == text
 
 
 @pytest.mark.parametrize("text", ["0", "-0", "0.00", "-0.0", "000"])
-def test_zero_has_one_form(text: str) -> None:
+def test_zero_has_one_encoding(text: str) -> None:
     assert ordered(text) == ordered("0")
 
 
-def test_equal_numbers_have_one_form() -> None:
+def test_equal_numbers_have_the_same_encoding() -> None:
     assert ordered("1.50") == ordered("1.5") == ordered("01.500")
     assert ordered("100") == ordered("100.0")
 
@@ -76,6 +76,6 @@ def test_a_number_may_have_an_exponent() -> None:
 @pytest.mark.parametrize(
     "text", ["NaN", "-Infinity", "1e200000", "1" + "0" * WHOLE_DIGITS_MAX, "0." + "0" * FRACTION_DIGITS_MAX + "1"]
 )
-def test_more_digits_than_there_are_is_an_error(text: str) -> None:
+def test_too_many_digits_are_an_error(text: str) -> None:
     with pytest.raises(NumericOverflow, match=f"{WHOLE_DIGITS_MAX} digits before .* {FRACTION_DIGITS_MAX} after"):
         ordered(text)

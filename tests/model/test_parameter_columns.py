@@ -1,4 +1,4 @@
-"""Columns of parameters are the rows that were sent, whichever way they are looked at."""
+"""Parameter columns hold the same values as the rows that were sent, whether they are read by row or by column."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cratepy.model.parameter_columns import ParameterColumns, columns_of_rows, j
 from cratepy.model.types import BIGINT, BOOLEAN, BYTE, DOUBLE, INTEGER, TEXT, TIMESTAMPTZ, DataType
 
 
-def test_rows_are_made_of_lists_and_numbers_alike() -> None:
+def test_rows_are_built_from_both_lists_and_numpy_arrays() -> None:
     rows = ParameterColumns([np.array([1, 2]), ("a", None), np.array([True, False])], 2)
     assert list(rows) == [(1, "a", True), (2, None, False)]
     assert rows[1] == (2, None, False)
@@ -20,11 +20,11 @@ def test_rows_are_made_of_lists_and_numbers_alike() -> None:
     assert len(ParameterColumns((), 3)) == len(list(ParameterColumns((), 3))) == 3
 
 
-def test_rows_of_different_lengths_have_the_columns_of_the_shortest() -> None:
+def test_the_shortest_row_determines_the_number_of_columns() -> None:
     assert columns_of_rows([(1, 2), (3,)]) == [[1, 3]]
 
 
-def test_pieces_stay_numbers_unless_one_has_null() -> None:
+def test_concatenated_chunks_stay_a_numpy_array_unless_one_has_a_null() -> None:
     numbers = np.array([2, 3])
     joined = joined_columns([[1], numbers])
     assert isinstance(joined, np.ndarray)
@@ -44,7 +44,9 @@ def test_pieces_stay_numbers_unless_one_has_null() -> None:
     ],
     ids=["smallint", "bigint", "double", "boolean"],
 )
-def test_numbers_become_the_same_column_as_their_values(data_type: DataType, column: np.ndarray) -> None:
+def test_a_numpy_array_converts_to_the_same_column_as_a_list_of_its_values(
+    data_type: DataType, column: np.ndarray
+) -> None:
     errors: dict[int, Exception] = {}
     expected: dict[int, Exception] = {}
     array = column_of_raw_values(column, data_type, errors)  # type: ignore[arg-type]
@@ -52,7 +54,7 @@ def test_numbers_become_the_same_column_as_their_values(data_type: DataType, col
     assert {row: str(error) for row, error in errors.items()} == {row: str(error) for row, error in expected.items()}
 
 
-def test_pieces_of_texts_stay_an_array() -> None:
+def test_concatenated_string_chunks_stay_an_arrow_array() -> None:
     texts = pa.array(["b", None], pa.string())
     joined = joined_columns([["a"], texts, (None, "c")])
     assert isinstance(joined, pa.StringArray)
@@ -61,7 +63,7 @@ def test_pieces_of_texts_stay_an_array() -> None:
 
 
 @pytest.mark.parametrize("data_type", [TEXT, INTEGER, TIMESTAMPTZ, BOOLEAN])
-def test_an_array_of_texts_is_written_as_its_texts(data_type: DataType) -> None:
+def test_an_arrow_string_array_converts_to_the_same_column_as_a_list_of_its_strings(data_type: DataType) -> None:
     texts = ["1", None, "x", "true", "2020-01-01T00:00:00Z"]
     of_array: dict[int, CrateError] = {}
     of_list: dict[int, CrateError] = {}

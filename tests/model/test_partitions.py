@@ -1,4 +1,4 @@
-"""Names and places of partitions. The idents are CrateDB's, as its system tables show them."""
+"""Tests of partition identifiers and shard keys. The expected identifiers are those in CrateDB's system tables."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from tests.sql.analyze.helpers import with_tables
         (("t", "1.1.1.1", "5", "1.5", "1577836800000"), "0k17821h5ooisc9e6413a11h5oqgsc9l6srjgcpm70o30c1g60"),
     ],
 )
-def test_partitions_are_called_as_in_cratedb(values: tuple[str | None, ...], ident: str) -> None:
+def test_partition_identifiers_match_cratedb(values: tuple[str | None, ...], ident: str) -> None:
     assert partition_ident(values) == ident
 
 
@@ -54,7 +54,7 @@ def test_partitions_are_called_as_in_cratedb(values: tuple[str | None, ...], ide
         ("text", None),
     ],
 )
-def test_a_partition_knows_its_values(type_name: str, value: object) -> None:
+def test_partition_values_survive_a_round_trip_through_key_strings(type_name: str, value: object) -> None:
     kind = TYPE_NAMES[type_name]
     assert value_of_text(None if value is None else key_text(value, kind), kind) == value
 
@@ -72,7 +72,7 @@ KEYED = _with_partitions(
 )
 
 
-def test_a_key_tells_the_place_of_its_row() -> None:
+def test_a_row_id_determines_the_shard_key_of_its_row() -> None:
     table = KEYED.tables["table-0"].definition
     for name in map(str, range(20)):
         place = place_of_id(KEYED, table, document_id((2, name), table))
@@ -82,18 +82,18 @@ def test_a_key_tells_the_place_of_its_row() -> None:
 
 
 @pytest.mark.parametrize("row_id", ["", "no key", "AgE=", "AgExATEx", "//////8="])
-def test_an_id_that_no_key_has_is_nowhere(row_id: str) -> None:
+def test_a_malformed_id_or_one_of_an_unknown_partition_has_no_shard(row_id: str) -> None:
     assert place_of_id(KEYED, KEYED.tables["table-0"].definition, row_id) == NOWHERE
 
 
-def test_a_partition_that_does_not_exist_has_no_place() -> None:
+def test_a_partition_that_does_not_exist_has_no_shard_key() -> None:
     table = KEYED.tables["table-0"].definition
     assert place_of(KEYED, table, ("3",), "x") == NOWHERE
     with pytest.raises(PartitionUnknown):
         locate(KEYED, table, NOWHERE)
 
 
-def test_a_place_never_means_a_later_partition_with_the_same_values() -> None:
+def test_a_shard_key_never_refers_to_a_later_partition_with_the_same_values() -> None:
     table = KEYED.tables["table-0"].definition
     place = place_of(KEYED, table, ("2",), "x")
     state = apply(KEYED, DropPartitions(table_uuid="table-0", partitions=("part-1",)))
@@ -103,13 +103,13 @@ def test_a_place_never_means_a_later_partition_with_the_same_values() -> None:
     assert locate(state, table, place_of(state, table, ("2",), "x"))[0].uuid == "again"
 
 
-def test_every_shard_has_one_place() -> None:
+def test_every_shard_has_exactly_one_shard_key() -> None:
     table = KEYED.tables["table-0"].definition
     places = [locate(KEYED, table, place) for place in all_places(KEYED, table)]
     assert [(entry.uuid, shard) for entry, shard in places] == [(f"part-{n}", s) for n in range(2) for s in range(5)]
 
 
-def test_a_definition_is_put_together_anew_only_when_it_changed() -> None:
+def test_a_full_definition_is_rebuilt_only_when_it_changes() -> None:
     full = full_definition(KEYED, KEYED.tables["part-0"])
     assert full_definition(msgspec.structs.replace(KEYED, version=9), KEYED.tables["part-0"]) is full
     assert (full.uuid, full.shards, len(full.columns)) == ("part-0", 5, 3)

@@ -1,4 +1,4 @@
-"""What somebody may do, against a model that says it in another way: by the narrowest word of each role."""
+"""Compares privilege checks with an independent model in which each role's most specific privilege decides."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ SCHEMAS, RELATIONS = ("a", "b"), ("t", "u")
 
 
 def _word(role: Role, permission: Permission, schema: str, relation: str) -> str:
-    """What the role itself says: the word on the narrowest object that covers this one."""
+    """Return ``grant``, ``deny`` or an empty string, from the role's own most specific privilege that covers the
+    object.
+    """
     said = {}
     for privilege in role.privileges:
         on = privilege.on
@@ -31,7 +33,7 @@ def _model(roles: dict[str, Role], name: str, permission: Permission, schema: st
 
 
 def _random_roles(chance: random.Random) -> dict[str, Role]:
-    """Each is granted some of those made before it, so there is no circle."""
+    """Return random roles. Each is granted only earlier ones, so there is no cycle."""
     roles: dict[str, Role] = {}
     for number in range(5):
         privileges = {}
@@ -47,7 +49,7 @@ def _random_roles(chance: random.Random) -> dict[str, Role]:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_the_narrowest_word_counts_and_a_denial_is_inherited_first(seed: int) -> None:
+def test_the_most_specific_privilege_decides_and_an_inherited_denial_overrides_grants(seed: int) -> None:
     roles = _random_roles(random.Random(seed))
     for name in roles:
         access = Access(roles, name)
@@ -61,7 +63,7 @@ def test_the_narrowest_word_counts_and_a_denial_is_inherited_first(seed: int) ->
                         assert access.sees(schema)
 
 
-def test_the_superuser_may_do_everything_and_others_read_the_catalogs() -> None:
+def test_the_superuser_may_do_everything_and_other_users_may_read_the_catalogs() -> None:
     assert Access({}, "crate").may("AL")
     nobody = Access({}, "nobody")
     assert nobody.may("DQL", "information_schema", "tables")

@@ -1,4 +1,4 @@
-"""Document ids and shards agree with CrateDB to the bit."""
+"""Document ids and shard numbers match CrateDB's exactly."""
 
 from __future__ import annotations
 
@@ -71,14 +71,14 @@ def test_routing_shards_are_folded_onto_shards() -> None:
 
 
 @pytest.mark.parametrize("count", [3, 3_000])
-def test_many_rows_route_as_each_row_alone(count: int) -> None:
+def test_routing_a_batch_equals_routing_each_row(count: int) -> None:
     definition = table(("id", INTEGER), key=("id",), shards=6)
     texts = [str(i * 7919) for i in range(count)] + ["", "a", "ab" * 40]
     assert shards_of(texts, definition).tolist() == [shard_of(text, definition) for text in texts]
     assert [shard_router(definition)(text) for text in texts] == [shard_of(text, definition) for text in texts]
 
 
-def test_texts_beyond_ascii_are_hashed_as_utf_16() -> None:
+def test_non_ascii_strings_are_hashed_as_utf_16() -> None:
     definition = table(("id", TEXT), key=("id",), shards=5)
     texts = [f"größe {i} 😀" for i in range(2_100)]
     expected = [mmh3.hash(text.encode("utf-16-le"), 0) % 5 for text in texts]
@@ -103,11 +103,11 @@ def test_texts_beyond_ascii_are_hashed_as_utf_16() -> None:
         (1577836800000, TIMESTAMP, "1577836800000"),
     ],
 )
-def test_key_texts_are_javas(value: object, data_type: DataType, text: str) -> None:
+def test_key_strings_are_formatted_as_in_java(value: object, data_type: DataType, text: str) -> None:
     assert key_text(value, data_type) == text
 
 
-def test_the_id_of_one_key_column_is_its_text() -> None:
+def test_the_id_of_a_single_column_key_is_its_value_as_a_string() -> None:
     definition = table(("id", INTEGER), key=("id",))
     assert document_id((7,), definition) == "7"
     assert document_ids([pa.array([7, -1], type=pa.int32())], definition) == ["7", "-1"]
@@ -115,7 +115,7 @@ def test_the_id_of_one_key_column_is_its_text() -> None:
     assert document_ids([pa.array([5], type=pa.timestamp("ms"))], stamps) == ["5"]
 
 
-def test_the_id_of_several_key_columns_is_their_lengths_and_bytes() -> None:
+def test_the_id_of_a_composite_key_encodes_the_lengths_and_bytes_of_its_values() -> None:
     definition = table(("a", INTEGER), ("b", TEXT), key=("a", "b"))
     # vint(2), vint(1) "1", vint(2) "xy"
     assert document_id((1, "xy"), definition) == base64.b64encode(b"\x02\x011\x02xy").decode()
@@ -123,17 +123,17 @@ def test_the_id_of_several_key_columns_is_their_lengths_and_bytes() -> None:
     assert document_ids(arrays, definition) == [document_id((1, "xy"), definition), document_id((2, "z"), definition)]
 
 
-def test_the_clustered_by_value_stands_first_in_a_composite_id() -> None:
+def test_the_clustered_by_value_comes_first_in_a_composite_id() -> None:
     definition = table(("a", INTEGER), ("b", TEXT), key=("a", "b"), clustered_by="b")
     assert document_id((1, "xy"), definition) == base64.b64encode(b"\x02\x02xy\x011").decode()
 
 
-def test_long_parts_have_a_length_of_several_bytes() -> None:
+def test_a_long_key_value_has_a_multi_byte_length() -> None:
     encoded = base64.b64decode(composite_id(["a" * 300, "b"], None))
     assert encoded[:3] == b"\x02\xac\x02"
 
 
-def test_made_ids_are_twenty_characters_and_never_repeat() -> None:
+def test_generated_ids_have_twenty_characters_and_never_repeat() -> None:
     maker = IdMaker(FakeClock(seed=1))
     ids = maker.take(1) + maker.take(1000) + maker.take(1)
     assert len(set(ids)) == 1002

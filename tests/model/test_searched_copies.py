@@ -1,4 +1,4 @@
-"""Searches read one started copy of each shard: near the statement, or spread over the nodes."""
+"""A query reads one started copy of each shard, either on the handler node or spread over the nodes."""
 
 import random
 
@@ -11,7 +11,10 @@ from tests.execution.fakes import table_definition
 
 
 def table(*shards: str) -> TableState:
-    """Of each shard the nodes with a copy, the primary's first: ``a b`` started, ``~a`` being opened or filled."""
+    """Build a table from one string per shard that lists its copies' nodes, primary first.
+
+    ``~a`` is an initializing copy.
+    """
     routing = []
     for number, nodes in enumerate(shards):
         copies = tuple(
@@ -28,13 +31,13 @@ def table(*shards: str) -> TableState:
     return TableState(table_definition(), tuple(routing))
 
 
-def test_a_small_table_is_read_where_the_statement_is() -> None:
+def test_a_small_table_is_read_on_the_handler_node() -> None:
     spread = table("a b", "b a", "c a")
     assert searched_copies(spread, "abc", near="a", is_large=False) == {"a": [0, 1, 2]}
     assert searched_copies(spread, "abc", near="b", is_large=False) == {"b": [0, 1], "c": [2]}
 
 
-def test_what_is_not_near_is_read_on_few_nodes() -> None:
+def test_remote_shards_of_a_small_table_are_read_on_as_few_nodes_as_possible() -> None:
     assert searched_copies(table("b c", "c b", "b c"), "abc", near="a", is_large=False) == {"b": [0, 1, 2]}
 
 
@@ -42,17 +45,17 @@ def test_a_large_table_is_read_on_all_nodes() -> None:
     assert searched_copies(table("a b", "a b", "a", "a b"), "ab", near="a", is_large=True) == {"a": [1, 2], "b": [0, 3]}
 
 
-def test_a_copy_that_is_filled_or_whose_node_is_gone_is_not_read() -> None:
+def test_a_recovering_copy_or_one_on_a_departed_node_is_not_read() -> None:
     assert searched_copies(table("a ~b c"), "abc", near="b", is_large=False) == {"a": [0]}
     assert searched_copies(table("a b"), "bc", near="a", is_large=False) == {"b": [0]}
 
 
-def test_primaries_only() -> None:
+def test_primaries_only_excludes_replicas() -> None:
     chosen = searched_copies(table("a b", "b a"), "ab", near="a", is_large=False, primaries_only=True)
     assert chosen == {"a": [0], "b": [1]}
 
 
-def test_a_shard_that_is_being_opened_is_waited_for_and_a_lost_one_is_named() -> None:
+def test_an_initializing_primary_is_chosen_and_an_unavailable_shard_is_named_in_the_error() -> None:
     assert searched_copies(table("~a"), "ab", near="b", is_large=True) == {"a": [0]}
     with pytest.raises(ShardUnavailable, match=r"Shard 1 of table \[doc.t\]"):
         searched_copies(table("a b", "b"), "a", near="a", is_large=False)
@@ -70,7 +73,7 @@ def test_every_shard_is_read_once_and_the_work_is_even(seed: int) -> None:
     assert max(sizes) <= len(shards) / 5 + 3
 
 
-def test_copies_on_busy_nodes_are_read_if_there_are_no_others() -> None:
+def test_copies_on_busy_nodes_are_read_only_if_there_are_no_others() -> None:
     spread = table("a b", "a b", "a")
     assert searched_copies(spread, "abc", near="a", is_large=True, busy={"a"}) == {"a": [2], "b": [0, 1]}
     assert searched_copies(spread, "abc", near="c", is_large=False, busy={"a"}) == {"a": [2], "b": [0, 1]}

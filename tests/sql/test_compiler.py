@@ -1,4 +1,4 @@
-"""The whole front door: text to compiled statements."""
+"""End-to-end tests of the compiler, from SQL text to compiled statements."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _compiled(text: str, nodes: int = 3) -> list[CompiledStatement]:
     )
 
 
-def test_a_get_with_a_parameter_knows_its_type() -> None:
+def test_a_read_by_key_infers_the_type_of_its_parameter() -> None:
     (compiled,) = _compiled("SELECT id, b FROM ta WHERE id = $1")
     assert key_read(compiled.plan) is not None
     assert compiled.parameter_types == (INTEGER,)

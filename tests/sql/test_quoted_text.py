@@ -41,7 +41,7 @@ def leaks(dialect: str, functions: list[str]) -> list[str]:
 
 
 @pytest.mark.parametrize("dialect", ["postgres", "snowflake"])
-def test_no_argument_of_a_time_or_json_function_leaves_its_quotes(
+def test_no_string_argument_of_a_time_or_json_function_escapes_its_quotes(
     dialect: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR, "sqlglot")
@@ -98,7 +98,7 @@ def _table(text: str) -> TableDefinition:
         "(x boolean DEFAULT (1 IS NULL) NOT NULL, y boolean AS (x AND x) NOT NULL)",
     ],
 )
-def test_show_create_table_makes_the_same_table(definition: str) -> None:
+def test_show_create_table_recreates_the_same_table(definition: str) -> None:
     table = _table(f"CREATE TABLE t {definition}")
     again = _table(create_table_text(table))
     assert (again.columns, again.checks, again.indexes) == (table.columns, table.checks, table.indexes)

@@ -1,8 +1,4 @@
-"""The grammar of ALTER TABLE, behind the table's name.
-
-In: a cursor after ``ALTER TABLE name``. Out: an AlterTableNode. A module of its own because ALTER TABLE is many statements with one
-beginning.
-"""
+"""Parses ALTER TABLE and all of its actions."""
 
 from __future__ import annotations
 
@@ -28,7 +24,7 @@ from cratepy.sql.parse.unenforced import column_list, note_unique, take_deferral
 
 
 def parse_alter_table(cursor: Cursor) -> Statement:
-    """ALTER TABLE with any of its actions."""
+    """Parse the rest of an ALTER TABLE statement. Several actions become a script with one statement for each."""
     start = cursor.start
     if_exists = cursor.take_words("if", "exists")
     is_only = cursor.take("only")
@@ -53,6 +49,7 @@ def parse_alter_table(cursor: Cursor) -> Statement:
 
 
 def _action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse one action of ALTER TABLE for the table ``name``."""
     if cursor.take("add"):
         return _add(cursor, name)
     if cursor.take("set"):
@@ -85,7 +82,7 @@ def _action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
 
 
 def _reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
-    """Where a copy of a shard is, or is to be."""
+    """Parse the command after ALTER TABLE … REROUTE, which moves, allocates, promotes or cancels a shard copy."""
     words = {
         ("move",): "move",
         ("allocate", "replica"): "allocate_replica",
@@ -109,6 +106,7 @@ def _reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
 
 
 def _add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse the columns or the constraint after ALTER TABLE … ADD."""
     if _is_constraint(cursor, 0):
         return _add_constraint(cursor, name)
     columns: list[ColumnDef] = []
@@ -123,6 +121,7 @@ def _add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
 
 
 def _is_constraint(cursor: Cursor, ahead: int) -> bool:
+    """Return True if a table constraint begins ``ahead`` tokens after the cursor."""
     words = cursor.peek(ahead), cursor.peek(ahead + 1)
     return words[0] == "constraint" or words in (
         ("check", "("),
@@ -141,7 +140,7 @@ def _add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     if cursor.take_words("primary", "key"):
         columns = ", ".join(column_list(cursor))
         cursor.unenforced.append(
-            f"PRIMARY KEY ({columns}) is not enforced: the key places the rows, so only CREATE TABLE sets it"
+            f"PRIMARY KEY ({columns}) is not enforced: the key determines the shard of each row, so only CREATE TABLE can set it"
         )
     elif cursor.take("unique"):
         note_unique(cursor, f"({', '.join(column_list(cursor))})")
@@ -152,6 +151,7 @@ def _add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
 
 
 def _drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse the columns or the constraint after ALTER TABLE … DROP."""
     if cursor.take("constraint"):
         if_exists = cursor.take_words("if", "exists")
         return AlterTableNode(name=name, action="drop_constraint", names=(cursor.name(),), if_exists=if_exists)

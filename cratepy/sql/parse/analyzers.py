@@ -1,4 +1,4 @@
-"""The grammar of CREATE ANALYZER and DROP ANALYZER (CrateDB's ``SqlBaseParser``: ``createStmt #createAnalyzer``)."""
+"""Parses CREATE ANALYZER and DROP ANALYZER. Source: ``createStmt #createAnalyzer`` in CrateDB's ``SqlBaseParser``."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cratepy.sql.parse.tokens import Cursor
 
 
 def parse_create_analyzer(cursor: Cursor) -> statement_tree.CreateAnalyzerNode:
-    """``name [EXTENDS name] [WITH] ( element, … )``; CREATE ANALYZER is behind the cursor."""
+    """Parse ``name [EXTENDS name] [WITH] (element, …)`` after CREATE ANALYZER."""
     name = cursor.name()
     extends = cursor.name() if cursor.take("extends") else None
     cursor.take("with")
@@ -35,12 +35,14 @@ def parse_create_analyzer(cursor: Cursor) -> statement_tree.CreateAnalyzerNode:
 
 
 def _once(cursor: Cursor, fields: dict[str, Any], kind: str) -> None:
+    """Consume the keyword of an analyzer element. Raises a syntax error if that element has already been given."""
     if kind in fields:
         raise cursor.error()
     cursor.advance()
 
 
 def _parts(cursor: Cursor) -> tuple[statement_tree.AnalyzerPart, ...]:
+    """Parse a parenthesized list of token filters or character filters."""
     cursor.expect("(")
     parts = [_part(cursor)]
     while cursor.take(","):
@@ -50,10 +52,11 @@ def _parts(cursor: Cursor) -> tuple[statement_tree.AnalyzerPart, ...]:
 
 
 def _part(cursor: Cursor) -> statement_tree.AnalyzerPart:
+    """Parse a tokenizer or filter: ``name [WITH (settings)]``."""
     name = cursor.any_word()
     return statement_tree.AnalyzerPart(name, parse_settings(cursor) if cursor.take("with") else ())
 
 
 def parse_drop_analyzer(cursor: Cursor) -> statement_tree.DropAnalyzerNode:
-    """``name``; DROP ANALYZER is behind the cursor."""
+    """Parse the name after DROP ANALYZER."""
     return statement_tree.DropAnalyzerNode(cursor.name())

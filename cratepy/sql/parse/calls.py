@@ -1,6 +1,8 @@
-"""Calls with a grammar of their own: CAST, EXTRACT, TRIM, SUBSTRING, POSITION, INTERVAL, MATCH, and calls without parentheses.
+"""Parses calls with special syntax: CAST, EXTRACT, TRIM, SUBSTRING, POSITION, INTERVAL, MATCH, and calls without
+parentheses.
 
-Each becomes a plain node: ``extract(day from x)`` is the function ``extract`` with the field as a string.
+Each becomes an ordinary node. For example, ``extract(day from x)`` is the function ``extract`` with the field as a
+string.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import Node
 from cratepy.sql.parse.typenames import parse_type
 
-#: Functions that are called without parentheses → their canonical name.
+#: The canonical name of each function that is called without parentheses.
 BARE_CALLS: Final = {
     "current_date": "current_date",
     "current_time": "current_time",
@@ -28,7 +30,7 @@ _UNITS: Final = frozenset({"year", "month", "week", "day", "hour", "minute", "se
 
 
 def parse_call(cursor: Cursor) -> Node | None:
-    """The special form that begins here, or None."""
+    """Parse a call with special syntax, such as CAST or EXTRACT. Return None if none begins at the cursor."""
     key = cursor.key
     if key in BARE_CALLS and cursor.peek() not in ("(", "."):
         if key == "current_schema" and cursor.peek() == ".":
@@ -59,12 +61,14 @@ def parse_call(cursor: Cursor) -> Node | None:
 
 
 def _expression(cursor: Cursor) -> Node:
-    from cratepy.sql.parse.expressions import parse_expression  # expressions hold calls and calls hold expressions
+    """Call ``parse_expression``, which is imported lazily to break an import cycle."""
+    from cratepy.sql.parse.expressions import parse_expression  # expressions and calls import each other
 
     return parse_expression(cursor)
 
 
 def _value(cursor: Cursor) -> Node:
+    """Call ``parse_value``, which is imported lazily to break an import cycle."""
     from cratepy.sql.parse.expressions import parse_value  # as above
 
     return parse_value(cursor)
@@ -113,7 +117,7 @@ def _trim(cursor: Cursor) -> Node:
 
 
 def _substring(cursor: Cursor) -> Node:
-    """``substring(x FROM n FOR m)``, ``substring(x FROM 'regex')`` or the plain call."""
+    """Parse ``substring(x FROM n FOR m)``, ``substring(x FROM 'regex')`` or the ordinary call."""
     name = cursor.advance()
     cursor.expect("(")
     if cursor.take(")"):
@@ -133,6 +137,7 @@ def _substring(cursor: Cursor) -> Node:
 
 
 def _position(cursor: Cursor) -> Node:
+    """Parse ``position(needle IN haystack)`` as a call of ``strpos``, or else an ordinary call of ``position``."""
     index = cursor.index
     cursor.advance()
     cursor.expect("(")
@@ -164,7 +169,7 @@ def _interval(cursor: Cursor) -> Node:
 
 
 def _match(cursor: Cursor) -> Node:
-    """``MATCH(col | (col boost, …), term) [USING method [WITH (options)]]``."""
+    """Parse ``MATCH(col | (col boost, …), term) [USING method [WITH (options)]]``."""
     cursor.advance()
     cursor.expect("(")
     columns: list[tuple[Node, Node | None]] = []
@@ -190,10 +195,12 @@ def _match(cursor: Cursor) -> Node:
 
 
 def _boosted(cursor: Cursor) -> tuple[Node, Node | None]:
+    """Parse a column of MATCH and its optional boost."""
     column = _value(cursor)
     boost = None if cursor.key in (",", ")") else _value(cursor)
     return column, boost
 
 
 def is_quoted(cursor: Cursor) -> bool:
+    """Return True if the current token is a quoted identifier."""
     return cursor.key == QUOTED

@@ -1,4 +1,4 @@
-"""The grammar of statements that change rows: INSERT, UPDATE, DELETE, TRUNCATE, MERGE, and WITH around them."""
+"""Parses the statements that change rows: INSERT, UPDATE, DELETE, TRUNCATE, MERGE, and a WITH that contains them."""
 
 from __future__ import annotations
 
@@ -52,6 +52,7 @@ def parse_insert(cursor: Cursor) -> statement_tree.InsertNode:
 
 
 def _target(cursor: Cursor) -> list[Node]:
+    """Parse the comma-separated target columns of an INSERT."""
     targets = [parse_value(cursor)]
     while cursor.take(","):
         targets.append(parse_value(cursor))
@@ -59,7 +60,7 @@ def _target(cursor: Cursor) -> list[Node]:
 
 
 def parse_insert_tail(cursor: Cursor) -> tuple[statement_tree.OnConflict | None, tuple[tree.SelectItem, ...]]:
-    """ON CONFLICT and RETURNING."""
+    """Parse the optional ON CONFLICT and RETURNING clauses of an INSERT."""
     conflict = None
     if cursor.take_words("on", "conflict"):
         constraint = cursor.name() if cursor.take_words("on", "constraint") else None
@@ -93,7 +94,7 @@ def _assignments(cursor: Cursor) -> tuple[tuple[Node, Node], ...]:
 
 
 def _assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
-    """``a = 1`` or ``(a, b) = (1, 2)``."""
+    """Parse ``a = 1`` or ``(a, b) = (1, 2)`` into (target, value) pairs."""
     target = parse_value(cursor)
     cursor.expect("=")
     value = parse_expression(cursor)
@@ -146,6 +147,7 @@ def parse_truncate(cursor: Cursor) -> Statement:
 
 
 def _dml_alias(cursor: Cursor, following: str) -> str | None:
+    """Parse the optional alias of a statement's target table. The keyword ``following`` is not taken as an alias."""
     if cursor.take("as"):
         return cursor.name()
     if cursor.is_name() and cursor.key not in (following, "returning"):
@@ -202,7 +204,7 @@ _CHANGES: Final[dict[str, Callable[[Cursor], statement_tree.ChangeNode]]] = {
 
 
 def parse_with(cursor: Cursor) -> Statement:
-    """A statement that begins with WITH; a plain query if nothing in it changes rows."""
+    """Parse a statement that begins with WITH. The result is an ordinary query if nothing in it changes rows."""
     cursor.advance()
     is_recursive = cursor.take("recursive")
     items: list[tree.WithItem | statement_tree.ChangingItem] = []

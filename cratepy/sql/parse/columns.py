@@ -1,6 +1,6 @@
-"""The grammar of CREATE TABLE's elements and of ``WITH (name = value, …)``.
+"""Parses the elements of CREATE TABLE, and option lists of the form ``WITH (name = value, …)``.
 
-Expressions of DEFAULT, GENERATED and CHECK are given with their text, which is what the schema keeps.
+DEFAULT, GENERATED and CHECK expressions are returned with their source text, which is what the schema stores.
 """
 
 from __future__ import annotations
@@ -39,12 +39,16 @@ _COLUMN_WORDS = frozenset(
 )
 
 
-#: What LIKE can include.
+#: The properties that LIKE can include.
 _LIKE_PARTS = ("comments", "constraints", "defaults", "generated", "identity", "indexes", "storage")
 
 
 def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> ColumnDef:
-    """``name [type] constraint*``; the name may be a path ``o['k']`` (ALTER TABLE ADD). ``uniques`` collects UNIQUE constraints."""
+    """Parse a column definition, ``name [type] constraint*``. In ALTER TABLE ADD the name may be a path such as
+    ``o['k']``.
+
+    A UNIQUE constraint is appended to ``uniques`` if that is given, and is otherwise recorded as unenforced.
+    """
     name, *path = parse_column_path(cursor)
     written = None
     if cursor.key not in _COLUMN_WORDS and cursor.key not in (",", ")", ""):
@@ -64,16 +68,16 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
                 else:
                     uniques.append([name])
             if parts.get("identity") == "always" and not _is_integer(written):
-                # No sequence fills such a column: ``identity`` is the name of another one.
+                # A sequence cannot fill a non-integer column, so ``identity`` is the name of another column here.
                 del parts["identity"]
                 parts["generated"] = tree.Name(("identity",)), '"identity"'
             if path and "identity" in parts:
-                raise UnsupportedFeature(f"A part of object {name} cannot have a sequence")
+                raise UnsupportedFeature(f"A sub-column of object {name} cannot have a sequence")
             return ColumnDef(name=name, type=written, checks=tuple(checks), path=tuple(path), **parts)
 
 
 def parse_column_path(cursor: Cursor) -> tuple[str, ...]:
-    """``name`` or ``name['a']['b']``."""
+    """Parse ``name`` or ``name['a']['b']`` into the column name followed by its keys."""
     path = [cursor.name()]
     while cursor.key == "[" and cursor.peek() == STRING:
         cursor.advance()
@@ -85,7 +89,7 @@ def parse_column_path(cursor: Cursor) -> tuple[str, ...]:
 def _constraint(
     cursor: Cursor, parts: dict[str, Any], checks: list[tuple[str | None, Node, str]], name: str | None
 ) -> bool:
-    """Read one constraint of a column into ``parts``; False if none stands here."""
+    """Parse one column constraint into ``fields`` or ``checks``. Return False if there is none at the cursor."""
     if cursor.take_words("primary", "key"):
         parts["is_primary_key"] = True
         parts["primary_key_name"] = name
@@ -133,6 +137,7 @@ def _is_integer(written: tree.TypeName | None) -> bool:
 
 
 def _identity(cursor: Cursor) -> str | None:
+    """Parse ``GENERATED … AS IDENTITY`` and return ``by default`` or ``always``, or None if it is not there."""
     if cursor.take_words("generated", "by", "default", "as", "identity"):
         return "by default"
     # ``AS identity + 1`` names a column.
@@ -141,16 +146,19 @@ def _identity(cursor: Cursor) -> str | None:
 
 
 def parse_with_text(cursor: Cursor) -> tuple[Node, str]:
-    """An expression and how it was written."""
+    """Parse an expression, and return it with its source text."""
     start = cursor.start
     node = parse_expression(cursor)
     text = cursor.snippet(start, cursor.index)
-    # ``AS (a + 1)``: the parentheses are the grammar's, the rest is the expression's.
+    # In ``AS (a + 1)`` the parentheses belong to the clause, and the rest to the expression.
     return node, text
 
 
 def parse_partition(cursor: Cursor) -> statement_tree.PartitionClause:
-    """``PARTITION (column = value, o['k'] = value, …)``, if it is there."""
+    """Parse an optional ``PARTITION (column = value, o['k'] = value, …)`` clause.
+
+    The result is empty if there is none.
+    """
     if not cursor.take("partition"):
         return ()
     cursor.expect("(")
@@ -164,7 +172,7 @@ def parse_partition(cursor: Cursor) -> statement_tree.PartitionClause:
 
 
 def parse_tables(cursor: Cursor) -> tuple[statement_tree.TableReference, ...]:
-    """``table [PARTITION (…)], …``"""
+    """Parse a list of table references, ``table [PARTITION (…)], …``."""
     tables: list[statement_tree.TableReference] = []
     while not tables or cursor.take(","):
         tables.append(statement_tree.TableReference(parse_qualified_name(cursor), parse_partition(cursor)))
@@ -172,7 +180,7 @@ def parse_tables(cursor: Cursor) -> tuple[statement_tree.TableReference, ...]:
 
 
 def parse_settings(cursor: Cursor) -> tuple[tuple[str, Node], ...]:
-    """``(a.b = v, "c.d" = [v, w], …)``; WITH is behind the cursor."""
+    """Parse a list of settings, ``(a.b = v, "c.d" = [v, w], …)``. The caller has consumed WITH."""
     cursor.expect("(")
     settings: list[tuple[str, Node]] = []
     while not cursor.take(")"):
@@ -192,7 +200,7 @@ def parse_setting_name(cursor: Cursor) -> str:
 
 
 def parse_setting_value(cursor: Cursor) -> Node:
-    """A value: an expression, or a bare word (``on``, ``read``)."""
+    """Parse a setting's value: an expression, or a bare word such as ``on`` or ``read``, which becomes a string."""
     if cursor.key not in ("null", "true", "false", "default", "case", "cast") and _is_bare_word(cursor):
         return tree.StringWord(cursor.advance())
     return parse_value(cursor)
@@ -205,7 +213,9 @@ def _is_bare_word(cursor: Cursor) -> bool:
 
 
 def parse_like(cursor: Cursor) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """``(LIKE table INCLUDING … EXCLUDING …)``: the table, and the parts that are included in the end."""
+    """Parse ``(LIKE table INCLUDING … EXCLUDING …)``, and return the table name and the properties that end up
+    included.
+    """
     cursor.expect("(")
     cursor.expect("like")
     name = parse_qualified_name(cursor)
@@ -222,7 +232,7 @@ def parse_like(cursor: Cursor) -> tuple[tuple[str, ...], tuple[str, ...]]:
 
 
 def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
-    """``(element, …)`` of CREATE TABLE, as fields of CreateTableNode."""
+    """Parse the ``(element, …)`` list of CREATE TABLE into keyword arguments for CreateTableNode."""
     columns: list[ColumnDef] = []
     checks: list[tuple[str | None, Node, str]] = []
     indexes: list[statement_tree.IndexDef] = []
@@ -262,7 +272,7 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
 
 
 def _note_uniques(cursor: Cursor, uniques: list[list[str]], columns: list[ColumnDef], listed: tuple[Node, ...]) -> None:
-    """Columns among which is the whole primary key are unique anyway."""
+    """Record each UNIQUE constraint as unenforced, unless it contains the whole primary key and so holds anyway."""
     key = {node.parts[0] if isinstance(node, tree.Name) else "" for node in listed}
     key |= {column.name for column in columns if _is_in_key(column)}
     for names in uniques:
@@ -271,6 +281,7 @@ def _note_uniques(cursor: Cursor, uniques: list[list[str]], columns: list[Column
 
 
 def _is_in_key(column: ColumnDef) -> bool:
+    """Return True if the column, or one of its sub-columns, is declared PRIMARY KEY."""
     return column.is_primary_key or (column.type is not None and any(map(_is_in_key, column.type.columns or ())))
 
 

@@ -1,4 +1,4 @@
-"""The grammar of COPY: files of a node, and rows that the client sends or gets."""
+"""Parses COPY, both for files and for rows that are streamed to or from the client."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cratepy.sql.parse.tree import Node, Query
 
 
 def parse_copy(cursor: Cursor) -> Statement:
-    """COPY is the next word."""
+    """Parse any form of COPY. The cursor is at the word COPY."""
     cursor.advance()
     is_binary = (
         cursor.key == "binary"
@@ -65,7 +65,7 @@ def parse_copy(cursor: Cursor) -> Statement:
 
 
 def _copied_names(cursor: Cursor) -> tuple[str, ...]:
-    """The columns of a COPY FROM, which are names."""
+    """Parse a list of column names and its closing parenthesis."""
     names = [cursor.name()]
     while cursor.take(","):
         names.append(cursor.name())
@@ -82,6 +82,7 @@ def _copy_to(
     where: Node | None = None,
     query: Query | None = None,
 ) -> Statement:
+    """Parse ``TO DIRECTORY …`` of a COPY whose table or query has already been parsed."""
     cursor.expect("to")
     if not cursor.take("directory"):
         cursor.skip_rest()
@@ -97,10 +98,12 @@ def _copy_to(
 
 
 def _goes_to_client(cursor: Cursor) -> bool:
+    """Return True if the cursor is at ``TO STDOUT``."""
     return cursor.key == "to" and cursor.peek() == "stdout"
 
 
 def _copy_to_client(cursor: Cursor, name: tuple[str, ...], columns_start: int, *, is_binary: bool) -> Statement:
+    """Parse ``[(columns)] TO STDOUT [options]`` of a table, rereading the columns from ``columns_start``."""
     cursor.rewind(columns_start)
     columns = _copied_names(cursor) if cursor.take("(") else None
     cursor.expect("to")
@@ -111,7 +114,9 @@ def _copy_to_client(cursor: Cursor, name: tuple[str, ...], columns_start: int, *
 
 
 def _stream_options(cursor: Cursor, *, is_binary: bool = False) -> tuple[tuple[str, CopyOption], ...]:
-    """``(FORMAT csv, HEADER, …)``, or the words of PostgreSQL before 9.0: ``CSV HEADER DELIMITER AS ','``."""
+    """Parse the options of a streaming COPY: ``(FORMAT csv, HEADER, …)``, or ``CSV HEADER …`` as in PostgreSQL before
+    9.0.
+    """
     options: list[tuple[str, CopyOption]] = [("format", "binary")] if is_binary else []
     cursor.take("with")
     if cursor.take("("):
@@ -129,6 +134,7 @@ def _stream_options(cursor: Cursor, *, is_binary: bool = False) -> tuple[tuple[s
 
 
 def _stream_value(cursor: Cursor) -> CopyOption:
+    """Parse the value of a streaming COPY option. An option without a value is True."""
     if cursor.key in (",", ")"):
         return True
     if cursor.take("*"):
@@ -142,6 +148,7 @@ def _stream_value(cursor: Cursor) -> CopyOption:
 
 
 def _old_option(cursor: Cursor) -> tuple[str, CopyOption]:
+    """Parse one COPY option in the syntax of PostgreSQL before 9.0, and return its modern name and value."""
     word = cursor.any_word()
     match word:
         case "csv" | "binary":

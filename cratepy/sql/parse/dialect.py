@@ -1,12 +1,13 @@
-"""CrateDB's dialect for sqlglot: how text becomes tokens.
+"""Configures sqlglot's compiled tokenizer for CrateDB's lexical rules.
 
-Enters: statement text. Leaves: sqlglot's tokens (compiled tokenizer). The tokenizer knows no keywords but operators: which
-word is reserved where is the grammar's business (``parse.statements``), so no word of another database (QUALIFY, PIVOT,
-CACHE, …) can turn a column name into something else, and ``$1,$2`` and ``::oid[]`` are ordinary tokens. Lexical rules:
-CrateDB's SqlBaseLexer (docs: sql/general/lexical-structure).
+The tokenizer knows operators but no keywords; the grammar (``parse.statements``) decides which word is reserved where.
+Keywords of other databases (QUALIFY, PIVOT, CACHE, …) therefore cannot change the meaning of a column name, and
+``$1,$2`` and ``::oid[]`` are ordinary tokens. Source of the rules: CrateDB's SqlBaseLexer (docs:
+sql/general/lexical-structure).
 
-The grammar is our own, so of sqlglot only the tokenizer is loaded: its package would import the parsers, generators and
-expressions of thirty databases, 28 MiB and a tenth of a second of every start (decision 0005).
+Only sqlglot's tokenizer is loaded, because the grammar is our own. Importing the whole package would load the parsers,
+generators and expressions of thirty databases, which costs 28 MiB and a tenth of a second at every start (decision
+0005).
 """
 
 from __future__ import annotations
@@ -17,15 +18,15 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
-#: sqlglot's names have this address here: importing them from it would load all of it.
+#: Import sqlglot's names from here: importing them from sqlglot would load the whole package.
 __all__ = ["TokenError", "TokenType", "tokenize"]
 
 
 @contextlib.contextmanager
 def _only_modules_asked_for(*packages: str) -> Iterator[None]:
-    """Inside, modules of the packages are imported without running the packages' own ``__init__``.
+    """Let the block import modules of these packages without running the packages' own ``__init__``.
 
-    Packages that are loaded stay as they are; who imports one afterwards gets all of it.
+    Packages that are already loaded are not affected, and a later import of a package loads it completely.
     """
     missing = [package for package in packages if package not in sys.modules]
     for package in missing:
@@ -39,13 +40,13 @@ def _only_modules_asked_for(*packages: str) -> Iterator[None]:
             del sys.modules[package]
 
 
-# ``expressions`` because the compiled helpers of the tokenizer name it for their types.
+# ``expressions`` is listed because the tokenizer's compiled helpers import it for type annotations.
 with _only_modules_asked_for("sqlglot", "sqlglot.expressions"):
     from sqlglot.errors import TokenError
     from sqlglot.tokenizer_core import Token, TokenizerCore, TokenType
     from sqlglot.trie import new_trie
 
-#: The longest that fits is one token. Their types, and those of single characters, say nothing: the grammar looks at texts.
+#: Multi-character operators; the longest match wins. Token types are unused here and below: the grammar compares text.
 _OPERATORS: Final = dict.fromkeys(
     (
         *("::", "||", ">=", "<=", "<>", "!=", "&&", "<<", ">>", "->", "->>", "=>", "@>", "<@", "#>", "#>>"),
@@ -53,7 +54,7 @@ _OPERATORS: Final = dict.fromkeys(
     ),
     TokenType.UNKNOWN,
 )
-#: Tokens of one character, also where no blank is around them; ``$`` and ``@`` are parts of words.
+#: Characters that are tokens on their own, even without surrounding spaces. ``$`` and ``@`` are part of words.
 _SINGLE: Final = dict.fromkeys("()[]{}&^:,.-=><%!|+;/\\*~?#'`\"", TokenType.UNKNOWN)
 _QUOTES: Final = {"'": "'"}
 _COMMENTS: Final[dict[str, str | None]] = {"--": None, "/*": "*/"}
@@ -91,7 +92,7 @@ _CORE: Final = TokenizerCore(
     numbers_can_be_underscore_separated=True,
     numbers_can_have_decimals=True,
     identifiers_can_start_with_digit=False,
-    # The value of an E'…' is made in ``parse.tokens``; here only its end is found.
+    # ``parse.tokens`` decodes the escapes of an E'…' string; the tokenizer only finds its end.
     unescaped_sequences={},
     numeric_escapes={},
     drop_unknown_escapes=True,
@@ -102,5 +103,8 @@ _CORE: Final = TokenizerCore(
 
 
 def tokenize(text: str) -> list[Token]:
-    """The tokens of the text, comments left out. Raises TokenError: a string, quoted name or comment does not end."""
+    """Return the tokens of the text, without comments.
+
+    Raises TokenError for an unterminated string, identifier or comment.
+    """
     return list(_CORE.tokenize(text))

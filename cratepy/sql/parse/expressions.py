@@ -1,8 +1,10 @@
-"""The grammar of expressions: a cursor in, a node of the tree out.
+"""Parses expressions.
 
-Precedence, high to low (CrateDB's SqlBaseParser): ``::`` ``[]`` ``.field``; unary ``+ -``; ``^``; ``* / %``; ``+ -``;
-``& | #``; ``||`` and the JSON operators; ``&&``; predicates (comparison, BETWEEN, IN, LIKE, IS); NOT; AND; OR. Chains of one operator are loops,
-so only nesting recurses, and nesting is bounded on the tokens. Special forms of function calls are in ``parse.calls``.
+Precedence, from high to low (CrateDB's SqlBaseParser): ``::`` ``[]`` ``.field``; unary ``+ -``; ``^``; ``* / %``; ``+
+-``; ``& | #``; ``||`` and the JSON operators; ``&&``; predicates (comparison, BETWEEN, IN, LIKE, IS); NOT; AND; OR.
+
+Chains of one operator are parsed in loops, so only nesting recurses, and its depth is limited when the text is
+tokenized. Calls with special syntax are in ``parse.calls``.
 """
 
 from __future__ import annotations
@@ -39,17 +41,17 @@ _LEVELS: Final[tuple[frozenset[str], ...]] = (
 )
 _TRUTHS: Final[dict[str, bool | None]] = {"true": True, "false": False, "unknown": None}
 _LEVEL_OF: Final = {operator: level for level, operators in enumerate(_LEVELS) for operator in operators}
-#: Operators of one chain like ``1 + 1 + …``: each makes the tree one deeper.
+#: The maximum number of operators in a chain such as ``1 + 1 + …``. Each one makes the tree a level deeper.
 _CHAIN_MAX: Final = STATEMENT_NESTING_MAX
 _POSTFIX: Final = frozenset({"::", "[", ".", "at"})
 _ITEM_ENDS: Final = frozenset({",", ")", "]"})
-#: What stands after a query in parentheses that is part of a larger query.
+#: The tokens that can follow a parenthesized query inside a larger query.
 _QUERY_GOES_ON: Final = frozenset({")", "", "union", "intersect", "except", "order", "limit", "offset", "fetch"})
 _NUMBER_WORD: Final = re.compile(r"[\w.]+")
 
 
 def parse_expression(cursor: Cursor) -> Node:
-    """OR, the loosest."""
+    """Parse a complete expression, starting at OR, the operator with the lowest precedence."""
     first = _conjunction(cursor)
     if cursor.key != "or":
         return first
@@ -76,6 +78,7 @@ def _negation(cursor: Cursor) -> Node:
 
 
 def _predicate(cursor: Cursor) -> Node:
+    """Parse a value and any comparisons or predicates (IS, IN, BETWEEN, LIKE) that follow it."""
     node = parse_value(cursor)
     for _ in range(_CHAIN_MAX):
         key = cursor.key
@@ -94,6 +97,7 @@ def _predicate(cursor: Cursor) -> Node:
 
 
 def _compared(cursor: Cursor, operator: str, left: Node) -> Node:
+    """Parse the right side of a comparison, which may be ANY or ALL, and return the whole comparison."""
     if cursor.key in ("any", "some", "all"):
         quantifier = "all" if cursor.advance() == "all" else "any"
         cursor.expect("(")
@@ -115,6 +119,7 @@ def _query_or_expression(cursor: Cursor) -> Node | Query:
 
 
 def _worded_predicate(cursor: Cursor, node: Node) -> Node | None:
+    """Parse a keyword predicate (IS, IN, BETWEEN, LIKE …) applied to ``node``. Return None if none follows."""
     key = cursor.key
     if key == "is":
         return _is(cursor, node)
@@ -152,6 +157,7 @@ def _worded_predicate(cursor: Cursor, node: Node) -> Node | None:
 
 
 def _is(cursor: Cursor, node: Node) -> Node:
+    """Parse ``IS [NOT] NULL | TRUE | FALSE | UNKNOWN | DISTINCT FROM value`` applied to ``node``."""
     cursor.advance()
     is_negated = cursor.take("not")
     if cursor.take("null"):
@@ -164,6 +170,7 @@ def _is(cursor: Cursor, node: Node) -> Node:
 
 
 def _in(cursor: Cursor, node: Node, is_negated: bool) -> Node:
+    """Parse the list, subquery or array after ``node [NOT] IN``."""
     if cursor.key != "(":
         return tree.Quantified(
             "=" if not is_negated else "<>", node, "all" if is_negated else "any", parse_value(cursor)
@@ -177,7 +184,7 @@ def _in(cursor: Cursor, node: Node, is_negated: bool) -> Node:
 
 
 def _qualified_operator(cursor: Cursor, left: Node) -> Node:
-    """``OPERATOR(pg_catalog.~)``, as psql writes."""
+    """Parse a schema-qualified operator such as ``OPERATOR(pg_catalog.~)``, which psql uses, and its right operand."""
     cursor.advance()
     cursor.expect("(")
     while cursor.is_name() and cursor.peek() == ".":
@@ -196,12 +203,12 @@ def _qualified_operator(cursor: Cursor, left: Node) -> Node:
 
 
 def parse_value(cursor: Cursor) -> Node:
-    """An expression without predicates and logic (the operands of a comparison)."""
+    """Parse an expression without predicates or boolean operators, such as an operand of a comparison."""
     return _binary(cursor, 0)
 
 
 def _binary(cursor: Cursor, lowest: int) -> Node:
-    """Precedence climbing over left-associative operators."""
+    """Parse left-associative binary operators of precedence level ``lowest`` or higher, by precedence climbing."""
     node = _unary(cursor)
     chain = 0
     while True:
@@ -212,7 +219,8 @@ def _binary(cursor: Cursor, lowest: int) -> Node:
         if chain > _CHAIN_MAX:
             raise StatementTooComplex(f"More than {_CHAIN_MAX} operators in a chain")
         operator = cursor.advance()
-        # Two tokens each, because ``?||`` is a parameter before ``||``, and ``#-1`` an exclusive or.
+        # These operators are two tokens each, because ``?||`` is a parameter before ``||``, and ``#-1`` is an exclusive
+        # or.
         if (operator == "?" and cursor.key in ("|", "&")) or (
             (operator, cursor.key) == ("#", "-") and cursor.peek() in (STRING, "array")
         ):
@@ -232,6 +240,7 @@ def _unary(cursor: Cursor) -> Node:
 
 
 def _postfixed(cursor: Cursor) -> Node:
+    """Parse a primary expression followed by any casts, subscripts, field accesses and AT TIME ZONE."""
     node = _primary(cursor)
     if cursor.key not in _POSTFIX:
         return node
@@ -298,6 +307,7 @@ def _primary(cursor: Cursor) -> Node:
 
 
 def _number(cursor: Cursor) -> str:
+    """Consume a number token and return its text without underscores."""
     start, text = cursor.start, cursor.advance()
     word = _NUMBER_WORD.match(cursor.source, start)
     end = start if word is None else word.end()
@@ -323,6 +333,7 @@ def _parameter(cursor: Cursor) -> Node:
 
 
 def _parenthesis(cursor: Cursor) -> Node:
+    """Parse a scalar subquery, a row constructor or an expression in parentheses."""
     cursor.advance()
     if holds_query(cursor):
         query = parse_subquery(cursor)
@@ -336,7 +347,7 @@ def _parenthesis(cursor: Cursor) -> Node:
         cursor.expect(")")
         return tree.RowNode(tuple(items))
     cursor.expect(")")
-    # ``(t).x``: a name in parentheses has fields, not columns.
+    # In ``(t).x``, the parenthesized name is a value with fields, not a table with columns.
     if cursor.key == "." and isinstance(first, tree.Name):
         cursor.advance()
         return tree.FieldOf(first, cursor.any_word())
@@ -357,6 +368,7 @@ def _object(cursor: Cursor) -> Node:
 
 
 def _worded_primary(cursor: Cursor) -> Node:
+    """Parse a primary expression that begins with a word: a keyword literal, CASE, a call, a name and so on."""
     key = cursor.key
     match key:
         case "null":
@@ -412,7 +424,7 @@ def _name_or_call(cursor: Cursor) -> Node:
         cursor.advance()
         parts.append(cursor.any_word())
     if cursor.key == "(":
-        from cratepy.sql.parse.functions import parse_function  # calls and queries need each other
+        from cratepy.sql.parse.functions import parse_function  # this module and the one for calls import each other
 
         return parse_function(cursor, tuple(parts))
     return tree.Name(tuple(parts), start)
@@ -434,12 +446,14 @@ def _case(cursor: Cursor) -> Node:
 
 
 def _qualified(cursor: Cursor) -> None:
+    """Skip a dotted name."""
     cursor.any_word()
     while cursor.take("."):
         cursor.any_word()
 
 
 def _closed_list(cursor: Cursor, closing: str) -> tuple[Node, ...]:
+    """Parse a possibly empty list of expressions, and the ``closing`` token that ends it."""
     if cursor.take(closing):
         return ()
     items = parse_list(cursor)
@@ -455,7 +469,7 @@ def parse_parenthesized_list(cursor: Cursor) -> tuple[Node, ...]:
 
 
 def parse_list(cursor: Cursor) -> tuple[Node, ...]:
-    """Expressions separated by commas, at least one."""
+    """Parse one or more comma-separated expressions."""
     items = [_list_item(cursor)]
     while cursor.take(","):
         items.append(_list_item(cursor))
@@ -463,14 +477,14 @@ def parse_list(cursor: Cursor) -> tuple[Node, ...]:
 
 
 def _list_item(cursor: Cursor) -> Node:
-    """An item that is nothing but a literal, as most of long lists are, needs no walk through the operators."""
+    """Parse one item of a list. A bare literal, which most items of long lists are, skips the operator levels."""
     if cursor.peek() in _ITEM_ENDS and cursor.key in (NUMBER, STRING):
         return _primary(cursor)
     return parse_expression(cursor)
 
 
 def starts_query(cursor: Cursor) -> bool:
-    """Whether a query begins here, maybe in parentheses."""
+    """Return True if a query begins at the cursor, possibly inside parentheses."""
     ahead = 0
     while (cursor.peek(ahead) if ahead else cursor.key) == "(":
         ahead += 1
@@ -479,10 +493,11 @@ def starts_query(cursor: Cursor) -> bool:
 
 
 def holds_query(cursor: Cursor) -> bool:
-    """Whether the parenthesis just opened holds a query, or something that begins with one: ``((select 1) union …)``,
-    ``((select 1) + 1)`` or ``((select 1) a join …)``.
+    """Return True if the parenthesis that was just opened contains a query, not an expression or join that begins with
+    one.
 
-    Told by what follows the innermost query, so that nothing is ever parsed twice.
+    ``((select 1) union …)`` is a query; ``((select 1) + 1)`` and ``((select 1) a join …)`` are not. This looks ahead at
+    what follows the innermost query, so that nothing is parsed twice.
     """
     if not starts_query(cursor):
         return False
@@ -500,7 +515,7 @@ def holds_query(cursor: Cursor) -> bool:
 
 
 def _after_closing(cursor: Cursor, place: int) -> int:
-    """The place after the parenthesis that closes what is open at ``place``."""
+    """Return the lookahead offset just after the parenthesis that closes the one open at ``offset``."""
     depth = 1
     while depth:
         key = cursor.peek(place)
@@ -512,7 +527,7 @@ def _after_closing(cursor: Cursor, place: int) -> int:
 
 
 def parse_subquery(cursor: Cursor) -> Query:
-    from cratepy.sql.parse.queries import parse_query  # queries hold expressions and expressions hold queries
+    from cratepy.sql.parse.queries import parse_query  # queries and expressions import each other
 
     return parse_query(cursor)
 

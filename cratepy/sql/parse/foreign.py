@@ -1,4 +1,4 @@
-"""The grammar of servers, user mappings and foreign tables."""
+"""Parses the statements for foreign servers, user mappings and foreign tables."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from cratepy.sql.parse.typenames import parse_type
 
 
 def parse_foreign(cursor: Cursor, action: str) -> ForeignNode | None:
-    """What follows CREATE, ALTER or DROP; None if it is another kind of object."""
+    """Parse the rest of CREATE, ALTER or DROP for a server, user mapping or foreign table.
+
+    Return None for other objects.
+    """
     kinds = ("server",) if action == "alter" else ("server", "user mapping", "foreign table")
     kind = next((words for words in kinds if cursor.take_words(*words.split())), None)
     if kind is None:
@@ -34,6 +37,7 @@ def parse_foreign(cursor: Cursor, action: str) -> ForeignNode | None:
 
 
 def parse_import(cursor: Cursor) -> ForeignNode:
+    """Parse IMPORT FOREIGN SCHEMA."""
     for word in ("import", "foreign", "schema"):
         cursor.expect(word)
     remote, is_limited = cursor.name(), cursor.take_words("limit", "to")
@@ -52,18 +56,19 @@ def parse_import(cursor: Cursor) -> ForeignNode:
 
 
 def _mapped_user(cursor: Cursor) -> tuple[str, ...]:
-    """No name stands for the session's user."""
+    """Parse ``FOR user`` of a user mapping. An empty result means the session's user."""
     cursor.expect("for")
     return () if any(map(cursor.take, ("user", "current_user", "current_role"))) else (cursor.name(),)
 
 
 def _column(cursor: Cursor) -> tuple[str, TypeName]:
-    """NOT NULL is the other database's business."""
+    """Parse the name and type of a foreign table's column. NOT NULL is ignored; the other database enforces it."""
     column = cursor.name(), parse_type(cursor)
     _ = cursor.take_words("not", "null") or cursor.take("null")
     return column
 
 
 def _option(cursor: Cursor) -> tuple[str, str, str]:
+    """Parse one entry of OPTIONS into (``add``, ``set`` or ``drop``; name; value)."""
     change = cursor.advance() if cursor.key in ("add", "set", "drop") else "add"
     return change, cursor.any_word(), "" if change == "drop" else cursor.string()

@@ -1,4 +1,4 @@
-"""The grammar of function calls: arguments, DISTINCT, ORDER BY, FILTER, OVER; and of window definitions."""
+"""Parses function calls (arguments, DISTINCT, ORDER BY, FILTER, OVER) and window definitions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from cratepy.sql.parse.tree import Node
 
 
 def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
-    """A call; the cursor stands on its opening parenthesis."""
+    """Parse the arguments and clauses of a call of the function ``name``. The cursor is at the opening parenthesis."""
     cursor.expect("(")
     is_distinct = is_star = False
     arguments: tuple[Node, ...] = ()
@@ -52,13 +52,13 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
 
 
 def _query_argument(cursor: Cursor) -> Node:
-    from cratepy.sql.parse.queries import parse_query  # queries hold calls and calls hold queries
+    from cratepy.sql.parse.queries import parse_query  # queries and calls import each other
 
     return tree.ScalarSubquery(parse_query(cursor))
 
 
 def parse_sort_items(cursor: Cursor) -> tuple[tree.SortItem, ...]:
-    """What stands after ORDER BY."""
+    """Parse the sort items after ORDER BY."""
     items = [_sort_item(cursor)]
     while cursor.take(","):
         items.append(_sort_item(cursor))
@@ -87,7 +87,7 @@ def _over(cursor: Cursor) -> tree.WindowDef:
 
 
 def parse_window(cursor: Cursor) -> tree.WindowDef:
-    """A window specification in parentheses."""
+    """Parse a window specification in parentheses."""
     cursor.expect("(")
     base = None
     partition_by: tuple[Node, ...] = ()
@@ -104,6 +104,7 @@ def parse_window(cursor: Cursor) -> tree.WindowDef:
 
 
 def _frame(cursor: Cursor) -> tuple[str, tree.FrameEdge, tree.FrameEdge]:
+    """Parse a window frame clause into its unit, start and end."""
     unit = cursor.advance()
     if cursor.take("between"):
         start = _edge(cursor)

@@ -1,8 +1,9 @@
-"""The fast path: a long ``INSERT … VALUES`` whose rows are plain literals becomes columns of values without a tree.
+"""Parses a long ``INSERT … VALUES`` of simple literals directly into columns of values, without a syntax tree for the
+rows.
 
-The grammar needs a node per literal; here one compiled regular expression takes a row at a time at C speed, and columns are
-converted as a whole. Anything unusual (an expression, a parameter, a comment, another kind of string, rows of different
-width) makes it give up, and the grammar takes over; so it never raises for what is written.
+The grammar allocates a node per literal. This fast path matches each row with one compiled regular expression and
+converts whole columns. On anything unusual (an expression, a parameter, a comment, another kind of string, rows of
+different widths) it gives up and leaves the statement to the grammar, which reports any syntax error.
 """
 
 from __future__ import annotations
@@ -24,20 +25,20 @@ _HEAD: Final = re.compile(
     re.IGNORECASE | re.ASCII,
 )
 _NAME: Final = re.compile(r'[a-z_]\w*|"(?:[^"]|"")+"', re.IGNORECASE | re.ASCII)
-#: A literal; possessive, so that the check of a long text never goes back.
+#: Matches a literal. The quantifiers are possessive, so that checking a long text never backtracks.
 _LITERAL: Final = (
     r"(?:'[^']*+(?:''[^']*+)*+'|-?\d++(?:\.\d*+)?(?:[eE][+-]?\d++)?|-?\.\d++(?:[eE][+-]?\d++)?"
     r"|[nN][uU][lL]{2}|[tT][rR][uU][eE]|[fF][aA][lL][sS][eE])"
 )
-#: The same where the text is known to hold nothing but literals.
+#: A simpler pattern for a literal, for text that has already been validated.
 _CHECKED: Final = r"('[^']*+(?:''[^']*+)*+'|[-+.\deE]++|[a-zA-Z]++)"
 _WORDS: Final[dict[str, bool | None]] = {"null": None, "true": True, "false": False}
-#: Literals of one row; wider rows take the slow path.
+#: The maximum number of literals in a row. Wider rows are left to the grammar.
 _WIDTH_MAX: Final = 90
 
 
 def scan_insert(text: str) -> statement_tree.InsertNode | None:
-    """The INSERT if it is one of plain literals and long enough, else None."""
+    """Parse a long INSERT whose rows are all simple literals. Return None if the text is short or is anything else."""
     if len(text) < _CHARS_MIN:
         return None
     head = _HEAD.match(text)
@@ -54,6 +55,7 @@ def scan_insert(text: str) -> statement_tree.InsertNode | None:
 
 
 def _identifiers(text: str) -> tuple[str, ...] | None:
+    """Split text into identifiers, unquoted or folded to lower case. Return None if one is a reserved word."""
     names: list[str] = []
     for word in _NAME.findall(text):
         if word[0] == '"':
@@ -67,7 +69,9 @@ def _identifiers(text: str) -> tuple[str, ...] | None:
 
 @functools.lru_cache(maxsize=256)
 def _patterns(width: int) -> tuple[re.Pattern[str], re.Pattern[str]]:
-    """Rows of so many literals to the end of the text; and one row with its literals as groups."""
+    """Return two patterns for rows of ``width`` literals: one validates all rows, and one captures the literals of a
+    row.
+    """
     row = rf"\(\s*+{_LITERAL}(?:\s*+,\s*+{_LITERAL}){{{width - 1}}}\s*+\)"
     groups = r"\s*+,\s*+".join([_CHECKED] * width)
     return (
@@ -80,7 +84,7 @@ _FIRST: Final = re.compile(rf"\s*+({_LITERAL})\s*+(,|\))", re.ASCII)
 
 
 def _width(text: str, start: int) -> int | None:
-    """How many literals the first row has."""
+    """Count the literals in the first row. Return None if it has anything else or is too wide."""
     place, width = start + 1, 0
     while width <= _WIDTH_MAX:
         found = _FIRST.match(text, place)
@@ -94,7 +98,10 @@ def _width(text: str, start: int) -> int | None:
 
 
 def _rows(text: str, start: int) -> statement_tree.LiteralRows | None:
-    """All rows, if the text from ``start`` to its end is nothing but rows of as many literals each."""
+    """Parse the text from ``start`` into columns.
+
+    Return None unless it consists only of literal rows of equal width.
+    """
     width = _width(text, start)
     if width is None:
         return None
@@ -115,7 +122,10 @@ def _rows(text: str, start: int) -> statement_tree.LiteralRows | None:
 
 
 def _column(texts: tuple[str, ...]) -> tuple[list[object], frozenset[str]] | None:
-    """The literals' values and kinds; None if numbers with a point stand among strings (they are kept as text)."""
+    """Convert one column of literals to Python values, and return them with the kinds of literal that occur.
+
+    Returns None if the column mixes strings with non-integer numbers, since those are kept as strings too.
+    """
     heads = {text[0] for text in texts}
     joined = "".join(texts)
     if heads == {"'"}:
@@ -150,7 +160,7 @@ _DIGITS: Final = frozenset("0123456789-.")
 
 
 def _number(text: str) -> int | str:
-    """A whole number as such; one with a point or an exponent stays text until its type is known."""
+    """Parse an integer literal. A number with a point or an exponent stays a string until its type is known."""
     if len(text) > limits.NUMBER_CHARS_MAX:
         raise ParsingError(f"a number has more than {limits.NUMBER_CHARS_MAX} characters")
     return text if "." in text or "e" in text or "E" in text else int(text)

@@ -1,11 +1,12 @@
-"""The parser's front door: text in, parsed statements out.
+"""Parses SQL text into statements. This is the entry point of the parser.
 
 ::
 
-    text ─ tokens (sqlglot's tokenizer, own dialect) ─ cursor per statement ─ grammar ─► ParsedStatement(text, tree)
+    text ─ tokenizer ─ one cursor per statement ─ grammar ─► ParsedStatement(text, tree)
 
-A long ``INSERT … VALUES`` of literals is read without a tree for its rows (``parse.literal_rows``). Syntax errors are
-CrateDB's class with its ``line L:C:``; the rest of their words is ours (CrateDB's are its parser generator's token lists).
+A long ``INSERT … VALUES`` of literals is read without building a tree for its rows (``parse.literal_rows``). Syntax
+errors have CrateDB's error class and ``line L:C:`` prefix. The rest of the message is ours, because CrateDB's lists the
+tokens of its parser generator.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ from cratepy.sql.parse.tokens import Cursor, cursors
 
 
 def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
-    """The statements of the text; none for blanks and comments. ``may_scan`` allows the fast path of literal rows.
+    """Parse all statements in the text. Text with only whitespace and comments gives an empty list.
 
-    Raises ParsingError, StatementTooLong, StatementTooComplex. Cost: about 5 µs a token.
+    ``may_scan`` enables the fast path for literal rows. Raises ParsingError, StatementTooLong or StatementTooComplex.
+    Parsing costs about 5 µs per token.
     """
     count_text(len(text))
     scanned = scan_insert(text) if may_scan else None
@@ -30,6 +32,7 @@ def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
 
 
 def _parsed(cursor: Cursor) -> ParsedStatement:
+    """Parse the statement at the cursor, and return it with its source text and number of parameters."""
     start = cursor.start
     tree = parse_statement(cursor)
     return ParsedStatement(cursor.snippet(start, cursor.index), tree, cursor.parameters, tuple(cursor.unenforced))

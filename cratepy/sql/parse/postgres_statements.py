@@ -1,4 +1,4 @@
-"""The grammar of PostgreSQL's statements that CrateDB lacks: PREPARE, EXECUTE, COMMENT, and those that have nothing to do here."""
+"""Parses PostgreSQL statements that CrateDB lacks: PREPARE, EXECUTE, COMMENT, and those that have no effect here."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cratepy.sql.parse.unenforced import note_lock, note_unique
 
 _MERGED: Final = "segments are merged in the background, or by OPTIMIZE TABLE"
 _NO_INDEXES: Final = "indexes are declared with their table"
-#: First words → why the statement does nothing.
+#: The first words of each statement that has no effect, and the reason.
 _NEEDLESS: Final = {
     "vacuum": _MERGED,
     "cluster": _MERGED,
@@ -26,7 +26,7 @@ _NEEDLESS: Final = {
     "drop index": _NO_INDEXES,
     "set constraints": "constraints are checked when a row is written",
 }
-#: Kinds of objects → what to use instead.
+#: The unsupported kinds of objects, and what to use instead.
 _LACKING: Final = {
     "domain": "use the base type with a CHECK",
     "extension": "all functions are built in",
@@ -37,7 +37,10 @@ _LACKING: Final = {
 
 
 def parse_needless(cursor: Cursor) -> Statement | None:
-    """A statement that does nothing and says so; None if it is another. Raises UnsupportedFeature for what cannot be had."""
+    """Parse a statement that is accepted without effect, such as VACUUM or CREATE INDEX. Return None for any other.
+
+    Raises UnsupportedFeature for an attempt to create an unsupported kind of object.
+    """
     for words, reason in _NEEDLESS.items():
         if cursor.take_words(*words.split()):
             cursor.skip_rest()

@@ -1,4 +1,7 @@
-"""The grammar of logical replication. The cursor stands at PUBLICATION or SUBSCRIPTION, behind the statement's first word."""
+"""Parses the statements of logical replication.
+
+The CREATE, ALTER and DROP rules start with the cursor at PUBLICATION or SUBSCRIPTION.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,11 @@ from cratepy.sql.parse.tokens import Cursor
 
 
 def parse_create_replication(cursor: Cursor) -> Statement:
-    """``PUBLICATION name [FOR ALL TABLES | FOR TABLE …]``, ``SUBSCRIPTION name CONNECTION text PUBLICATION name, … [WITH (…)]``"""
+    """Parse the rest of CREATE PUBLICATION or CREATE SUBSCRIPTION.
+
+    The forms are ``PUBLICATION name [FOR ALL TABLES | FOR TABLE …]`` and ``SUBSCRIPTION name CONNECTION text
+    PUBLICATION name, … [WITH (…)]``.
+    """
     kind, name = cursor.advance(), cursor.name()
     if kind == "publication":
         if cursor.take_words("for", "all", "tables"):
@@ -33,7 +40,7 @@ def parse_create_replication(cursor: Cursor) -> Statement:
 
 
 def parse_alter_replication(cursor: Cursor) -> Statement:
-    """``PUBLICATION name ADD | SET | DROP TABLE …``, ``SUBSCRIPTION name ENABLE | DISABLE``"""
+    """Parse ``PUBLICATION name ADD | SET | DROP TABLE …`` or ``SUBSCRIPTION name ENABLE | DISABLE`` after ALTER."""
     kind, name = cursor.advance(), cursor.name()
     if kind == "subscription":
         if cursor.key not in ("enable", "disable"):
@@ -46,12 +53,13 @@ def parse_alter_replication(cursor: Cursor) -> Statement:
 
 
 def parse_drop_replication(cursor: Cursor) -> Statement:
+    """Parse ``PUBLICATION | SUBSCRIPTION [IF EXISTS] name`` after DROP."""
     kind, if_exists = cursor.advance(), cursor.take_words("if", "exists")
     return statement_tree.DropReplicationNode(kind=kind, name=cursor.name(), if_exists=if_exists)
 
 
 def parse_read_publication(cursor: Cursor) -> Statement:
-    """``READ PUBLICATION request``; the cursor stands at READ."""
+    """Parse ``READ PUBLICATION request``. The cursor is at READ."""
     cursor.expect("read")
     cursor.expect("publication")
     return statement_tree.ReadPublicationNode(parse_value(cursor))

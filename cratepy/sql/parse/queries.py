@@ -1,4 +1,4 @@
-"""The grammar of queries: SELECT, VALUES, set operations, WITH, FROM, joins."""
+"""Parses queries: SELECT, VALUES, set operations, WITH, FROM and joins."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _BEHIND_ALIAS: Final = _ITEM_ENDS | _JOIN_WORDS | {",", "on", "using", "window",
 
 
 def parse_query(cursor: Cursor) -> Query:
-    """A query with its WITH, ORDER BY, LIMIT and OFFSET."""
+    """Parse a query, including its WITH, ORDER BY, LIMIT and OFFSET clauses."""
     with_items: list[tree.WithItem] = []
     is_recursive = False
     if cursor.take("with"):
@@ -46,7 +46,9 @@ def parse_query(cursor: Cursor) -> Query:
 
 
 def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...], bool]:
-    """Parse ``name (columns) AS [[NOT] MATERIALIZED] (``. The last result says whether it is MATERIALIZED."""
+    """Parse ``name (columns) AS [[NOT] MATERIALIZED] (``, and return the name, the columns and whether it is
+    MATERIALIZED.
+    """
     name = cursor.name()
     columns = _names(cursor) if cursor.key == "(" else ()
     cursor.expect("as")
@@ -63,6 +65,7 @@ def _with_item(cursor: Cursor) -> tree.WithItem:
 
 
 def _names(cursor: Cursor) -> tuple[str, ...]:
+    """Parse a parenthesized list of names."""
     cursor.expect("(")
     names = [cursor.name()]
     while cursor.take(","):
@@ -72,6 +75,7 @@ def _names(cursor: Cursor) -> tuple[str, ...]:
 
 
 def _limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
+    """Parse LIMIT, OFFSET, FETCH and row-locking clauses in any order, and return the limit and the offset."""
     limit = offset = None
     while True:
         if cursor.key == "limit" and limit is None:
@@ -95,6 +99,7 @@ def _limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
 
 
 def _bound(cursor: Cursor) -> Node:
+    """Parse the count of LIMIT, OFFSET or FETCH: an integer, a parameter, NULL or a subquery, possibly with casts."""
     start = cursor.index
     node = parse_value(cursor)
     inner = node
@@ -102,7 +107,7 @@ def _bound(cursor: Cursor) -> Node:
         inner = inner.operand
     is_count = isinstance(inner, tree.NumberWord) and inner.text.isdigit()
     if not is_count and not isinstance(inner, tree.ParameterWord | tree.NullWord | tree.ScalarSubquery):
-        # Drivers that put values into the text write '2', which PostgreSQL reads as the number.
+        # Drivers that interpolate values write '2', which PostgreSQL reads as a number.
         if not isinstance(inner, tree.StringWord) or (inner is node and not inner.value.isdecimal()):
             cursor.rewind(start)
             raise cursor.error()
@@ -131,6 +136,7 @@ def _intersection(cursor: Cursor) -> QueryBody:
 
 
 def _query_term(cursor: Cursor) -> QueryBody:
+    """Parse an operand of a set operation: SELECT, VALUES, ``TABLE name`` or a parenthesized query."""
     if cursor.key == "select":
         return _select(cursor)
     if cursor.key == "values":
@@ -149,7 +155,7 @@ def _query_term(cursor: Cursor) -> QueryBody:
 
 
 def parse_values(cursor: Cursor) -> tree.ValuesNode:
-    """Rows in parentheses; VALUES is behind the cursor."""
+    """Parse the parenthesized rows after VALUES."""
     rows = [parse_parenthesized_list(cursor)]
     while cursor.take(","):
         rows.append(parse_parenthesized_list(cursor))
@@ -184,7 +190,7 @@ def _select(cursor: Cursor) -> tree.Select:
 
 
 def parse_from(cursor: Cursor) -> tuple[TableNode, ...]:
-    """The tables behind FROM or USING."""
+    """Parse the comma-separated tables and joins after FROM or USING."""
     tables = [_table_expression(cursor)]
     while cursor.take(","):
         tables.append(_table_expression(cursor))
@@ -198,7 +204,7 @@ def _named_window(cursor: Cursor) -> tuple[str, tree.WindowDef]:
 
 
 def parse_select_items(cursor: Cursor) -> tuple[SelectItem, ...]:
-    """The select list (or RETURNING); may be empty."""
+    """Parse a select list or RETURNING list, which may be empty."""
     if cursor.key in _ITEM_ENDS:
         return ()
     items = [_select_item(cursor)]
@@ -238,7 +244,7 @@ def _join(cursor: Cursor, left: TableNode) -> TableNode:
     right = _table(cursor)
     if kind == "cross" or is_natural:
         return tree.JoinTable(kind, left, right, is_natural=is_natural)
-    # ``a JOIN b JOIN c ON … ON …``: the inner join is finished first.
+    # In ``a JOIN b JOIN c ON … ON …``, the nested join is completed first.
     while cursor.key in _JOIN_WORDS:
         right = _join(cursor, right)
     if cursor.take("using"):
@@ -248,6 +254,7 @@ def _join(cursor: Cursor, left: TableNode) -> TableNode:
 
 
 def _table(cursor: Cursor) -> TableNode:
+    """Parse one item of FROM without its joins: a table name, subquery, VALUES, function or parenthesized join."""
     if cursor.key == "lateral" and _is_lateral(cursor.peek(), cursor.peek(2)):
         cursor.advance()
         if cursor.key == "(":
@@ -274,12 +281,13 @@ def _table(cursor: Cursor) -> TableNode:
 
 
 def _is_lateral(following: str, second: str) -> bool:
-    """Whether the word before a query or a call is the key word; a table may be called so."""
+    """Return True if the next two tokens show that LATERAL is the keyword here, and not the name of a table."""
     is_word = following[:1].isalpha() and following not in _ITEM_ENDS | _JOIN_WORDS
     return following == "(" or (is_word and second == "(")
 
 
 def _is_call(cursor: Cursor) -> bool:
+    """Return True if the cursor is at a possibly qualified name that is followed by an opening parenthesis."""
     ahead = 0
     while cursor.peek(ahead + 1) == ".":
         ahead += 2
@@ -301,7 +309,7 @@ def _table_name(cursor: Cursor) -> tree.TableName:
 
 
 def parse_qualified_name(cursor: Cursor) -> tuple[str, ...]:
-    """``a.b.c``."""
+    """Parse a dotted name such as ``a.b.c`` into its components."""
     parts = [cursor.name()]
     while cursor.key == ".":
         cursor.advance()
@@ -310,6 +318,7 @@ def parse_qualified_name(cursor: Cursor) -> tuple[str, ...]:
 
 
 def _alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
+    """Parse an optional table alias and its optional column names."""
     alias = None
     if cursor.take("as"):
         alias = cursor.name()
@@ -323,7 +332,10 @@ def _alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
 
 
 def _alias_columns(cursor: Cursor) -> tuple[str, ...]:
-    """``(a, b)``; types after the names (PostgreSQL's functions in FROM) are read over."""
+    """Parse an alias's column names, ``(a, b)``.
+
+    Types after the names, as for PostgreSQL's functions in FROM, are skipped.
+    """
     cursor.expect("(")
     names: list[str] = []
     while True:

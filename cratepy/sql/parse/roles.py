@@ -1,4 +1,4 @@
-"""The grammar of users, roles and privileges: CREATE, ALTER, DROP of USER and ROLE; GRANT, DENY, REVOKE."""
+"""Parses CREATE, ALTER and DROP of users and roles, and GRANT, DENY and REVOKE."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cratepy.sql.parse.tokens import Cursor
 
 
 def parse_create_role(cursor: Cursor) -> Statement:
-    """``USER name [[WITH] (option = value, …) | [WITH] PASSWORD value]``, or ROLE; CREATE is behind the cursor."""
+    """Parse ``USER | ROLE name [[WITH] (option = value, …) | [WITH] PASSWORD value]`` after CREATE."""
     is_user = cursor.advance() == "user"
     name = cursor.name()
     options: tuple[tuple[str, tree.Node], ...] = ()
@@ -25,7 +25,7 @@ def parse_create_role(cursor: Cursor) -> Statement:
 
 
 def parse_alter_role(cursor: Cursor) -> Statement:
-    """``name SET (option = value, …) | RESET option | RESET (option, …) | RESET ALL``; ALTER USER is behind the cursor."""
+    """Parse ``name SET (option = value, …) | RESET option | RESET (option, …) | RESET ALL`` after ALTER USER."""
     name = cursor.name()
     if cursor.take("set"):
         return statement_tree.AlterRoleNode(name=name, options=parse_settings(cursor))
@@ -42,13 +42,13 @@ def parse_alter_role(cursor: Cursor) -> Statement:
 
 
 def parse_drop_role(cursor: Cursor) -> Statement:
-    """``[IF EXISTS] name``; DROP USER is behind the cursor."""
+    """Parse ``[IF EXISTS] name`` after DROP USER."""
     if_exists = cursor.take_words("if", "exists")
     return statement_tree.DropRoleNode(name=cursor.name(), if_exists=if_exists)
 
 
 def parse_privileges(cursor: Cursor) -> Statement:
-    """``GRANT names [ON kind objects] TO roles``, and DENY and REVOKE alike."""
+    """Parse ``GRANT names [ON kind objects] TO roles``, or the corresponding DENY or REVOKE."""
     verb = cursor.advance()
     names: list[str] = []
     if cursor.take("all"):

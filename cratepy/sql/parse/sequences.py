@@ -1,4 +1,4 @@
-"""The grammar of sequences and identity columns."""
+"""Parses the statements for sequences, and the options of identity columns."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def parse_sequence_clauses(cursor: Cursor) -> SequenceClauses:
         elif cursor.take("as"):
             given["type"] = parse_type(cursor)
         elif cursor.take("cache"):
-            cursor.integer()  # Nodes choose how many numbers they reserve.
+            cursor.integer()  # Ignored: nodes decide how many values they reserve.
         elif cursor.take("cycle"):
             raise UnsupportedFeature("CYCLE is not supported: the numbers of a sequence are unique")
         elif not any(cursor.take_words("no", word) for word in ("minvalue", "maxvalue", "cycle")):

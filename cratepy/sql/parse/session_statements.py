@@ -1,4 +1,4 @@
-"""The grammar of SET, RESET, SHOW, transactions, cursors, and what clients send that has no effect here."""
+"""Parses SET, RESET, SHOW, transaction and cursor statements, ALTER CLUSTER, KILL, and notification statements."""
 
 from __future__ import annotations
 
@@ -44,6 +44,7 @@ def parse_set(cursor: Cursor) -> Statement:
 
 
 def _time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
+    """Parse the value of SET TIME ZONE. Return None for DEFAULT or LOCAL."""
     if cursor.take("default") or cursor.take("local"):
         return None
     if cursor.key == "interval":
@@ -55,7 +56,9 @@ def _time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
 
 
 def _modes(cursor: Cursor, action: str) -> Statement:
-    """ISOLATION LEVEL …, READ ONLY, DEFERRABLE."""
+    """Parse transaction modes (ISOLATION LEVEL …, READ ONLY, DEFERRABLE) into a transaction statement
+    with this action.
+    """
     isolation = is_read_only = None
     while True:
         if cursor.take_words("isolation", "level"):
@@ -71,6 +74,7 @@ def _modes(cursor: Cursor, action: str) -> Statement:
 
 
 def _assignments(cursor: Cursor) -> tuple[tuple[str, tuple[Node, ...] | None], ...]:
+    """Parse ``name = value, …`` of a SET. Each name gets a tuple of values, or None for DEFAULT."""
     values: list[tuple[str, tuple[Node, ...] | None]] = []
     while True:
         name = parse_setting_name(cursor)
@@ -80,7 +84,8 @@ def _assignments(cursor: Cursor) -> tuple[tuple[str, tuple[Node, ...] | None], .
             values.append((name, None))
         else:
             items = [parse_setting_value(cursor)]
-            # ``SET search_path = a, b``; in SET GLOBAL ``a = 1, b = 2`` a name and an equals sign begin the next.
+            # A comma continues the value in ``SET search_path = a, b``, but begins the next assignment in ``a = 1, b =
+            # 2``.
             while cursor.key == "," and not _begins_assignment(cursor):
                 cursor.advance()
                 items.append(parse_setting_value(cursor))
@@ -90,6 +95,7 @@ def _assignments(cursor: Cursor) -> tuple[tuple[str, tuple[Node, ...] | None], .
 
 
 def _begins_assignment(cursor: Cursor) -> bool:
+    """Return True if the comma at the cursor is followed by ``name =`` or ``name TO``."""
     ahead = 2
     while cursor.peek(ahead) == ".":
         ahead += 2
@@ -144,6 +150,7 @@ def parse_show(cursor: Cursor) -> Statement:
 
 
 def _show_filter(cursor: Cursor) -> tuple[str | None, Node | None]:
+    """Parse the optional LIKE or WHERE of a SHOW statement, and return (pattern, condition)."""
     if cursor.take("like"):
         return cursor.string(), None
     if cursor.take("where"):
@@ -175,6 +182,7 @@ def parse_transaction(cursor: Cursor) -> Statement:
 
 
 def _chain(cursor: Cursor) -> None:
+    """Skip an optional ``AND [NO] CHAIN``."""
     if cursor.take_words("and", "no", "chain"):
         return
     cursor.take_words("and", "chain")
@@ -219,6 +227,7 @@ def parse_fetch(cursor: Cursor) -> Statement:
 
 
 def _direction(cursor: Cursor) -> tuple[str, int | None]:
+    """Parse the direction and row count of FETCH or MOVE. A count of None means ALL."""
     key = cursor.key
     if key == NUMBER or (key == "-" and cursor.peek() == NUMBER):
         count = cursor.signed_integer()
@@ -263,7 +272,7 @@ def parse_discard(cursor: Cursor) -> Statement:
 
 
 def parse_notification(cursor: Cursor) -> Statement:
-    """LISTEN, UNLISTEN, NOTIFY: accepted, nobody ever hears anything."""
+    """Parse LISTEN, UNLISTEN or NOTIFY. They are accepted, but no notification is ever delivered."""
     word = cursor.advance()
     if not (word == "unlisten" and cursor.take("*")):
         cursor.name()
@@ -275,7 +284,7 @@ def parse_notification(cursor: Cursor) -> Statement:
 
 
 def parse_alter_cluster(cursor: Cursor) -> Statement:
-    """After ALTER CLUSTER."""
+    """Parse the rest of an ALTER CLUSTER statement."""
     if cursor.take("decommission"):
         return statement_tree.AlterClusterStatement("decommission", _node_name(cursor))
     if cursor.take_words("step", "down"):

@@ -1,4 +1,7 @@
-"""The grammar of repositories and snapshots (CrateDB's ``SqlBaseParser``: ``createRepository``, ``createSnapshot``, ``restore``)."""
+"""Parses the statements for repositories and snapshots.
+
+Source: ``createRepository``, ``createSnapshot`` and ``restore`` in CrateDB's ``SqlBaseParser``.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +14,14 @@ _SETTINGS = tuple[tuple[str, tree.Node], ...]
 
 
 def parse_create_repository(cursor: Cursor) -> statement_tree.CreateRepositoryNode:
-    """``name TYPE type [WITH (…)]``; CREATE REPOSITORY is behind the cursor."""
+    """Parse ``name TYPE type [WITH (…)]`` after CREATE REPOSITORY."""
     name = cursor.name()
     cursor.expect("type")
     return statement_tree.CreateRepositoryNode(name=name, type=cursor.name(), settings=_options(cursor))
 
 
 def parse_alter_repository(cursor: Cursor) -> statement_tree.AlterRepositoryNode:
-    """``name SET (…)`` or ``name RESET setting``, ``RESET (setting, …)``."""
+    """Parse ``name SET (…)``, ``name RESET setting`` or ``name RESET (setting, …)`` after ALTER REPOSITORY."""
     name = cursor.name()
     if cursor.take("set"):
         return statement_tree.AlterRepositoryNode(name=name, settings=parse_settings(cursor))
@@ -38,7 +41,7 @@ def parse_drop_repository(cursor: Cursor) -> statement_tree.DropRepositoryNode:
 
 
 def parse_create_snapshot(cursor: Cursor) -> statement_tree.CreateSnapshotNode:
-    """``repository.snapshot ALL | TABLE table [PARTITION (…)], … [WITH (…)]``"""
+    """Parse ``repository.snapshot ALL | TABLE table [PARTITION (…)], … [WITH (…)]`` after CREATE SNAPSHOT."""
     name = parse_qualified_name(cursor)
     if cursor.take("all"):
         return statement_tree.CreateSnapshotNode(name=name, tables=None, options=_options(cursor))
@@ -52,7 +55,7 @@ def parse_drop_snapshot(cursor: Cursor) -> statement_tree.DropSnapshotNode:
 
 
 def parse_restore_snapshot(cursor: Cursor) -> statement_tree.RestoreSnapshotNode:
-    """``RESTORE SNAPSHOT repository.snapshot ALL | METADATA | TABLE … | section, … [WITH (…)]``"""
+    """Parse ``RESTORE SNAPSHOT repository.snapshot ALL | METADATA | TABLE … | section, … [WITH (…)]``."""
     cursor.expect("restore")
     cursor.expect("snapshot")
     name = parse_qualified_name(cursor)
@@ -65,4 +68,5 @@ def parse_restore_snapshot(cursor: Cursor) -> statement_tree.RestoreSnapshotNode
 
 
 def _options(cursor: Cursor) -> _SETTINGS:
+    """Parse an optional ``WITH (…)`` clause."""
     return parse_settings(cursor) if cursor.take("with") else ()

@@ -1,4 +1,5 @@
-"""The syntax tree of statements: what the grammar gives and the analyzer reads. Nothing here is resolved or typed.
+"""Defines the syntax tree of statements, which the grammar builds and the analyzer reads. Nothing in it is resolved or
+typed.
 
 Queries and expressions are in :mod:`cratepy.sql.parse.tree`.
 """
@@ -21,7 +22,7 @@ class SequenceClauses(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
-    """A column of CREATE TABLE or of an object type. Expressions keep their text beside the tree."""
+    """A column of CREATE TABLE or of an object type. Each expression is stored with its source text."""
 
     name: str
     type: TypeName | None = None
@@ -61,7 +62,7 @@ class CreateTableNode(msgspec.Struct, frozen=True, kw_only=True):
     shards: Node | None = None
     settings: tuple[tuple[str, Node], ...] = ()
     query: Query | None = None
-    #: The table of ``(LIKE table)``, and what is copied beside its columns.
+    #: The table in ``(LIKE table)``, and the properties that are copied in addition to its columns.
     like: tuple[str, ...] | None = None
     like_parts: tuple[str, ...] = ()
 
@@ -74,7 +75,7 @@ class CreateViewNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``kind``: table, view, schema, sequence."""
+    """A DROP statement. ``kind`` is table, view, schema or sequence."""
 
     kind: str
     names: tuple[tuple[str, ...], ...]
@@ -88,7 +89,7 @@ class CreateSchemaNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzerPart(msgspec.Struct, frozen=True):
-    """A tokenizer or filter: a name, and settings (with ``type``, if the name is the statement's own)."""
+    """A tokenizer or filter of an analyzer. If the statement defines the name itself, the settings include ``type``."""
 
     name: str
     settings: tuple[tuple[str, Node], ...] = ()
@@ -107,14 +108,16 @@ class DropAnalyzerNode(msgspec.Struct, frozen=True):
     name: str
 
 
-#: ``PARTITION (column = value, …)``; empty without one.
+#: The clause ``PARTITION (column = value, …)``. It is empty if the statement has none.
 PartitionClause = tuple[tuple[str, Node], ...]
 
 
 class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``action``: add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
-    add_check, set_not_null, drop_not_null, set_type, owner, unenforced,
-    reroute: ``names`` is then what to do, ``settings`` are shard, node, target and the options.
+    """An ALTER TABLE statement with one action.
+
+    ``action`` is add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
+    add_check, set_not_null, drop_not_null, set_type, owner, unenforced or reroute. For reroute, ``names`` holds the
+    command, and ``settings`` holds the shard, node, target and options.
     """
 
     name: tuple[str, ...]
@@ -122,25 +125,25 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[ColumnDef, ...] = ()
     settings: tuple[tuple[str, Node], ...] = ()
     names: tuple[str, ...] = ()
-    #: Columns and parts of objects: those to drop, the one to alter, or the old and the new name.
+    #: The paths of the columns or sub-columns to drop, of the one to alter, or the old and new name.
     paths: tuple[tuple[str, ...], ...] = ()
-    #: Those of ``paths`` that need not be there.
+    #: The ``paths`` that were marked IF EXISTS.
     optional_paths: tuple[tuple[str, ...], ...] = ()
     if_exists: bool = False
     default: tuple[Node, str] | None = None
     partition: PartitionClause = ()
     if_table_exists: bool = False
-    #: Of add_check: name, condition, its text. Of set_type: the type.
+    #: For add_check, the name, the condition and its source text. For set_type, the type.
     check: tuple[str | None, Node, str] | None = None
     type: TypeName | None = None
-    #: ONLY: partitions that are there stay as they are.
+    #: ALTER TABLE ONLY: existing partitions are not changed.
     is_only: bool = False
-    #: WITH (…) behind SET and RESET.
+    #: The WITH (…) clause after SET or RESET.
     options: tuple[tuple[str, Node], ...] = ()
 
 
 class OnConflict(msgspec.Struct, frozen=True):
-    """``assignments`` is None for DO NOTHING."""
+    """The ON CONFLICT clause of an INSERT. ``assignments`` is None for DO NOTHING."""
 
     columns: tuple[Node, ...]
     assignments: tuple[tuple[Node, Node], ...] | None
@@ -150,15 +153,15 @@ class OnConflict(msgspec.Struct, frozen=True):
 
 
 class LiteralRows(msgspec.Struct, frozen=True):
-    """A VALUES list of plain literals, column by column: int, float (as text), str, bool, None."""
+    """A VALUES list of simple literals, stored by column: int, str (also for non-integer numbers), bool or None."""
 
     columns: tuple[list[object], ...]
-    #: Per column, the kinds of literal met: i, n (other numbers, kept as text), s, b.
+    #: The kinds of literal in each column: i (integer), n (other number, kept as a string), s (string), b (boolean).
     kinds: tuple[frozenset[str], ...]
 
 
 class InsertNode(msgspec.Struct, frozen=True, kw_only=True):
-    """With neither ``query`` nor ``rows`` it is DEFAULT VALUES."""
+    """An INSERT statement. With neither ``query`` nor ``rows``, it inserts DEFAULT VALUES."""
 
     name: tuple[str, ...]
     columns: tuple[Node, ...] = ()
@@ -186,7 +189,7 @@ class DeleteNode(msgspec.Struct, frozen=True, kw_only=True):
     where: Node | None
     returning: tuple[SelectItem, ...] = ()
     tables: tuple[TableNode, ...] = ()
-    #: TRUNCATE: the rows written since the last refresh, too.
+    #: TRUNCATE, which also deletes the rows written since the last refresh.
     is_truncate: bool = False
     restarts_identity: bool = False
 
@@ -201,7 +204,7 @@ class CopyFromNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CopyToNode(msgspec.Struct, frozen=True, kw_only=True):
-    """COPY TO DIRECTORY of a table, or of ``query`` if there is one. ``columns`` is empty for whole rows."""
+    """A COPY TO DIRECTORY of a table, or of ``query`` if that is set. ``columns`` is empty for whole rows."""
 
     name: tuple[str, ...] = ()
     columns: tuple[Node, ...] = ()
@@ -212,12 +215,12 @@ class CopyToNode(msgspec.Struct, frozen=True, kw_only=True):
     options: tuple[tuple[str, Node], ...] = ()
 
 
-#: Of a COPY to or from the client: a text, a switch, or names of columns (``*``: all).
+#: The value of a streaming COPY option: a string, a flag, or column names (``*`` for all).
 CopyOption = str | bool | tuple[str, ...]
 
 
 class CopyStreamNode(msgspec.Struct, frozen=True, kw_only=True):
-    """COPY … FROM STDIN or TO STDOUT: of a table, or of a query by its text."""
+    """A COPY … FROM STDIN or TO STDOUT of a table, or of a query given by its text."""
 
     name: tuple[str, ...] = ()
     columns: tuple[str, ...] | None = None
@@ -227,7 +230,7 @@ class CopyStreamNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CopyOtherNode(msgspec.Struct, frozen=True):
-    """COPY in a form that is refused, with the reason."""
+    """An unsupported form of COPY, with the reason to report."""
 
     reason: str
 
@@ -249,21 +252,21 @@ class OptimizeNode(msgspec.Struct, frozen=True):
 
 
 class SetStatement(msgspec.Struct, frozen=True, kw_only=True):
-    """``scope``: session, local, global, global persistent. A value of None is DEFAULT."""
+    """A SET statement. ``scope`` is session, local, global or global persistent. A value of None means DEFAULT."""
 
     scope: str
     values: tuple[tuple[str, tuple[Node, ...] | None], ...]
 
 
 class ResetStatement(msgspec.Struct, frozen=True, kw_only=True):
-    """``names`` is None for ALL."""
+    """A RESET statement. ``names`` is None for ALL."""
 
     names: tuple[str, ...] | None
     is_global: bool = False
 
 
 class ShowStatement(msgspec.Struct, frozen=True, kw_only=True):
-    """``kind``: tables, schemas, columns, create_table, setting, all."""
+    """A SHOW statement. ``kind`` is tables, schemas, columns, create_table, setting or all."""
 
     kind: str
     name: tuple[str, ...] = ()
@@ -284,7 +287,7 @@ class KillStatement(msgspec.Struct, frozen=True):
 
 
 class AlterClusterStatement(msgspec.Struct, frozen=True):
-    """``action``: decommission, step_down, retry_failed, gc."""
+    """An ALTER CLUSTER statement. ``action`` is decommission, step_down, retry_failed or gc."""
 
     action: str
     node: Node | None = None
@@ -347,7 +350,7 @@ class DropRoleNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PrivilegesNode(msgspec.Struct, frozen=True, kw_only=True):
-    """GRANT, DENY or REVOKE (``verb``) of privileges, or of roles, to ``roles``."""
+    """A GRANT, DENY or REVOKE (``verb``) of privileges or roles. ``roles`` are the grantees."""
 
     verb: str
     #: Privileges or roles as written; empty for ALL.
@@ -381,7 +384,7 @@ class DropRepositoryNode(msgspec.Struct, frozen=True):
 
 
 class CreateSnapshotNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``tables`` is None for ALL."""
+    """A CREATE SNAPSHOT statement. ``tables`` is None for ALL."""
 
     name: tuple[str, ...]
     tables: tuple[TableReference, ...] | None
@@ -393,7 +396,10 @@ class DropSnapshotNode(msgspec.Struct, frozen=True):
 
 
 class RestoreSnapshotNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``sections`` as written, ALL and METADATA among them; empty if ``tables`` are named."""
+    """A RESTORE SNAPSHOT statement.
+
+    ``sections`` are as written, including ALL and METADATA, or empty if ``tables`` is set.
+    """
 
     name: tuple[str, ...]
     sections: tuple[str, ...] = ()
@@ -402,7 +408,7 @@ class RestoreSnapshotNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PublicationNode(msgspec.Struct, frozen=True, kw_only=True):
-    """CREATE PUBLICATION, or what ALTER PUBLICATION does with tables. ``tables`` is None for all."""
+    """A CREATE PUBLICATION, or an ALTER PUBLICATION that changes the tables. ``tables`` is None for all tables."""
 
     name: str
     action: Literal["create", "add", "drop", "set"]
@@ -422,7 +428,7 @@ class AlterSubscriptionNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropReplicationNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``kind``: publication or subscription."""
+    """A DROP PUBLICATION or DROP SUBSCRIPTION. ``kind`` is publication or subscription."""
 
     kind: str
     name: str
@@ -437,7 +443,10 @@ ChangeNode = InsertNode | UpdateNode | DeleteNode
 
 
 class MergeBranch(msgspec.Struct, frozen=True, kw_only=True):
-    """WHEN [NOT] MATCHED. ``action``: insert, update, delete, nothing; ``columns`` and ``values`` are what it writes."""
+    """A WHEN [NOT] MATCHED branch of a MERGE.
+
+    ``action`` is insert, update, delete or nothing. ``columns`` and ``values`` are what it writes.
+    """
 
     is_matched: bool
     condition: Node | None
@@ -455,7 +464,7 @@ class MergeNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChangingItem(msgspec.Struct, frozen=True):
-    """``name AS (DELETE … RETURNING …)``."""
+    """A data-modifying WITH item, such as ``name AS (DELETE … RETURNING …)``."""
 
     name: str
     columns: tuple[str, ...]
@@ -463,7 +472,7 @@ class ChangingItem(msgspec.Struct, frozen=True):
 
 
 class WithNode(msgspec.Struct, frozen=True):
-    """A statement with WITH in which something changes rows."""
+    """A statement with a WITH clause, in which an item or the main statement changes rows."""
 
     items: tuple[WithItem | ChangingItem, ...]
     is_recursive: bool
@@ -471,7 +480,10 @@ class WithNode(msgspec.Struct, frozen=True):
 
 
 class ScriptNode(msgspec.Struct, frozen=True):
-    """A statement that stands for several, by their texts: ``DROP TABLE a, b``. ``are_independent``: none needs those before it."""
+    """A statement that expands to several, given by their texts, such as ``DROP TABLE a, b``.
+
+    ``are_independent`` means that none of them depends on an earlier one.
+    """
 
     tag: str
     texts: tuple[str, ...]
@@ -479,7 +491,7 @@ class ScriptNode(msgspec.Struct, frozen=True):
 
 
 class CommentNode(msgspec.Struct, frozen=True, kw_only=True):
-    """COMMENT ON a table, a view or a column."""
+    """A COMMENT ON a table, view or column."""
 
     name: tuple[str, ...]
     column: str | None
@@ -498,7 +510,10 @@ class ExecuteNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SequenceNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``action``: create, or restart at ``clauses.start``. ``is_optional`` is IF [NOT] EXISTS."""
+    """A CREATE SEQUENCE (``action`` create) or a restart at ``clauses.start``.
+
+    ``is_optional`` means IF [NOT] EXISTS.
+    """
 
     action: str
     name: tuple[str, ...]
@@ -507,7 +522,7 @@ class SequenceNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CreateTypeNode(msgspec.Struct, frozen=True, kw_only=True):
-    """An enum has ``labels``, a composite type ``attributes``."""
+    """A CREATE TYPE statement. An enum has ``labels``, and a composite type has ``attributes``."""
 
     name: tuple[str, ...]
     labels: tuple[str, ...] | None = None
@@ -515,7 +530,7 @@ class CreateTypeNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AddLabelNode(msgspec.Struct, frozen=True, kw_only=True):
-    """ALTER TYPE … ADD VALUE, before or after its ``neighbour``."""
+    """An ALTER TYPE … ADD VALUE, which adds a label before or after ``neighbour``."""
 
     name: tuple[str, ...]
     label: str
@@ -525,7 +540,10 @@ class AddLabelNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FunctionNode(msgspec.Struct, frozen=True, kw_only=True):
-    """CREATE FUNCTION or AGGREGATE; without a ``result`` DROP. ``is_optional`` is OR REPLACE, or IF EXISTS."""
+    """A CREATE FUNCTION or CREATE AGGREGATE, or the corresponding DROP if there is no ``result``.
+
+    ``is_optional`` means OR REPLACE for CREATE, and IF EXISTS for DROP.
+    """
 
     name: tuple[str, ...]
     parameters: tuple[TypeName, ...]
@@ -537,19 +555,21 @@ class FunctionNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ForeignNode(msgspec.Struct, frozen=True, kw_only=True):
-    """``action`` is ``create``, ``alter``, ``drop`` or ``import``; ``kind`` ``server``, ``user mapping``, ``foreign table`` or ``foreign schema``.
+    """A statement about a foreign server, user mapping, foreign table or foreign schema, as given by ``kind``.
 
-    ``names`` are those of the objects; of an import the remote schema, the local one and the tables. ``is_optional`` is IF [NOT] EXISTS, or LIMIT TO.
+    ``action`` is ``create``, ``alter``, ``drop`` or ``import``. ``names`` are the objects' names; for an import they
+    are the remote schema, the local schema and the tables. ``is_optional`` means IF [NOT] EXISTS, or LIMIT TO for an
+    import.
     """
 
     action: str
     kind: str
     names: tuple[tuple[str, ...], ...]
     is_optional: bool = False
-    #: Of a server its wrapper.
+    #: The server's name. For CREATE SERVER, the foreign data wrapper.
     server: str = ""
     columns: tuple[tuple[str, TypeName], ...] = ()
-    #: ``add``, ``set`` or ``drop``; name; value.
+    #: Each option is (``add``, ``set`` or ``drop``; name; value).
     options: tuple[tuple[str, str, str], ...] = ()
     cascade: bool = False
 
@@ -619,7 +639,7 @@ Statement = (
 
 
 class ParsedStatement(msgspec.Struct, frozen=True):
-    """``parameters`` counts them (the highest ``$n``, or the number of ``?``)."""
+    """A statement's source text and syntax tree. ``parameters`` is the highest ``$n``, or the number of ``?``."""
 
     text: str
     tree: Statement

@@ -1,4 +1,4 @@
-"""The grammar of statements: the first word decides, each kind has its function."""
+"""Parses a statement by dispatching on its first word to the function for that kind of statement."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ from cratepy.sql.parse.user_types import parse_alter_type, parse_create_type
 
 
 def parse_statement(cursor: Cursor) -> Statement:
-    """One statement up to the end of its tokens. Raises ParsingError."""
+    """Parse one statement, which must use all tokens of the cursor. Raises ParsingError."""
     statement = _statement(cursor)
     if cursor.key != "":
         raise cursor.error("expecting {<EOF>, ';'}")
@@ -67,6 +67,7 @@ def parse_statement(cursor: Cursor) -> Statement:
 
 
 def _statement(cursor: Cursor) -> Statement:
+    """Dispatch on the first word and parse a statement, without checking that the tokens end after it."""
     if cursor.key == "(" or cursor.key in ("select", "values", "table"):
         return parse_query(cursor)
     parse = _STATEMENTS.get(cursor.key)
@@ -126,7 +127,9 @@ def _create(cursor: Cursor) -> Statement:
 
 
 def _refused(cursor: Cursor, start: int) -> Statement:
-    """A statement of PostgreSQL that has nothing to do here, or a syntax error."""
+    """Reparse an unrecognized CREATE, DROP or ALTER from token ``start`` as a no-op statement, or raise
+    a syntax error.
+    """
     cursor.rewind(start)
     if (needless := parse_needless(cursor)) is not None:
         return needless
@@ -135,6 +138,7 @@ def _refused(cursor: Cursor, start: int) -> Statement:
 
 
 def _new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
+    """Parse the name of a table or view that is being created. A temporary one is put in the schema ``pg_temp``."""
     name = parse_qualified_name(cursor)
     if is_temporary and name[:-1] not in ((), (PG_TEMP,)):
         raise SQLParseError("cannot create temporary relation in non-temporary schema")
@@ -142,6 +146,7 @@ def _new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
 
 
 def _on_commit(cursor: Cursor) -> None:
+    """Skip an optional ON COMMIT PRESERVE ROWS. Raises UnsupportedFeature for any other ON COMMIT action."""
     if cursor.take_words("on", "commit") and not cursor.take_words("preserve", "rows"):
         raise UnsupportedFeature("Only ON COMMIT PRESERVE ROWS is supported: a temporary table ends with its session")
 
@@ -200,6 +205,7 @@ def _create_blob_table(cursor: Cursor) -> Statement:
 
 
 def _blob_name(parts: tuple[str, ...]) -> tuple[str, ...]:
+    """Qualify a BLOB table's name with the schema ``blob``. Raises SQLParseError if it names another schema."""
     if parts[:-1] not in ((), (BLOB_SCHEMA,)):
         raise SQLParseError(f'The Schema "{parts[-2]}" isn\'t valid in a [CREATE | ALTER] BLOB TABLE clause')
     return BLOB_SCHEMA, parts[-1]
@@ -268,7 +274,7 @@ def _alter(cursor: Cursor) -> Statement:
     return parse_alter_table(cursor)
 
 
-# --- the rest --------------------------------------------------------------------------------------------------------
+# --- other statements ------------------------------------------------------------------------------------------------
 
 
 def _refresh(cursor: Cursor) -> Statement:

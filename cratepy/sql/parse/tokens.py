@@ -1,8 +1,8 @@
-"""Text → tokens → a cursor over them, with CrateDB's words for whatever does not fit.
+"""Splits SQL text into statements and provides a :class:`Cursor` over the tokens of each, with CrateDB-style syntax
+errors.
 
-Enters: the text of one or several statements. Leaves: :class:`Cursor`. The tokenizer is sqlglot's (own dialect); this module
-adds what it lacks: dollar quotes beside ``$1``, the place of a lexical error, and the bound on nesting, which is checked
-on the tokens so that no recursion over hostile text ever starts.
+The tokenizer is sqlglot's. This module adds what it lacks: dollar quotes alongside ``$1``, the position of a lexical
+error, and a limit on nesting. The limit is checked on the tokens, so that no recursion over hostile text ever starts.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ BITS: Final = "b'"
 END: Final = ""
 _Item = TypeVar("_Item")
 
-#: CrateDB reserves more words than the grammar needs. PostgreSQL's clients do not quote those: pandas has a column ``index``.
+#: CrateDB reserves more words than the grammar needs. PostgreSQL clients do not quote them: pandas has a column
+#: ``index``.
 _NO_NAMES: Final = RESERVED - {"index", "input", "function", "directory", "costs", "called", "returns", "first", "last"}
 _SPECIAL: Final = {
     TokenType.STRING: STRING,
@@ -36,24 +37,24 @@ _SPECIAL: Final = {
 }
 _NUMBER: Final = re.compile(r"\d+(?:_\d+)*(?:\.\d*)?(?:[eE][+-]?\d+)?")
 _DOLLAR_QUOTE: Final = re.compile(r"\$(?:[^\W\d]\w*)?\$")
-#: What may hide a dollar quote: strings, quoted identifiers and comments.
+#: Matches dollar-quoted strings, and the things that can hide a dollar quote: strings, quoted identifiers and comments.
 _PIECES: Final = re.compile(
     r"""(?:(?<![\w$])[eE]'(?:[^'\\]|\\.|'')*')|'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\n]*|/\*.*?\*/"""
     r"""|(?P<dollar>(?<![\w$])\$(?P<tag>(?:[^\W\d]\w*)?)\$(?P<body>.*?)\$(?P=tag)\$)"""
-    # What does not end takes all the rest, so that the text is read once.
+    # An unterminated piece consumes the rest of the text, so that the text is scanned only once.
     r"""|['"].*|/\*.*|(?<![\w$])\$(?:[^\W\d]\w*)?\$.*""",
     re.DOTALL,
 )
-#: Words after which an operand follows that may be nested without parentheses.
+#: Prefix operators and keywords, whose operands can nest without parentheses.
 _PREFIXES: Final = frozenset({"not", "case", "-", "+"})
 
 
 class Cursor:
-    """The tokens of one statement and a place in them.
+    """The tokens of one statement and the current position in them.
 
-    ``key`` is what the grammar decides by: a word in lower case, an operator, or one of the constants above; a quoted
-    identifier or a string never has the key of a word. ``text`` is the content: an identifier's name (folded unless
-    quoted), a string's characters, a number's digits.
+    The grammar decides by ``key``: a word in lower case, an operator, or one of the constants above. A quoted
+    identifier or a string never has the key of a word. ``text`` is the token's content: an identifier's name
+    (lower-cased unless quoted), a string's characters, or a number's digits.
     """
 
     __slots__ = (
@@ -78,10 +79,10 @@ class Cursor:
         self._starts = starts
         self.index = 0
         self.key = self._keys[0]
-        #: The highest parameter number met so far, and how many ``?`` there were.
+        #: The highest parameter number so far, and the number of ``?`` placeholders so far.
         self.parameters = 0
         self.positional = 0
-        #: Constraints and locks that were read over, each as a sentence that says why it cannot be had.
+        #: A message for each constraint or lock that was skipped, saying why it cannot be enforced.
         self.unenforced: list[str] = []
 
     @property
@@ -90,16 +91,16 @@ class Cursor:
 
     @property
     def start(self) -> int:
-        """0-based position of the token in the text."""
+        """The 0-based offset of the current token in the source text."""
         return self._starts[self.index] if self.index < len(self._starts) else self.end
 
     def peek(self, ahead: int = 1) -> str:
-        """The key of a later token."""
+        """Return the key of the token ``ahead`` positions after the current one, without moving."""
         place = self.index + ahead
         return self._keys[place] if place < len(self._keys) else END
 
     def advance(self) -> str:
-        """Go on; gives the text of the token left behind."""
+        """Move to the next token, and return the text of the token that was current."""
         text = self._texts[self.index]
         self.index += 1
         self.key = self._keys[self.index]
@@ -109,10 +110,12 @@ class Cursor:
         self.rewind(len(self._texts))
 
     def rewind(self, index: int) -> None:
+        """Move the cursor to the token with this index."""
         self.index = index
         self.key = self._keys[index]
 
     def take(self, key: str) -> bool:
+        """Consume the current token and return True if it has this key. Otherwise return False."""
         if self.key == key:
             self.index += 1
             self.key = self._keys[self.index]
@@ -120,7 +123,10 @@ class Cursor:
         return False
 
     def take_words(self, *words: str) -> bool:
-        """All of the words, or nothing."""
+        """Consume the given sequence of words and return True.
+
+        If they do not all match, consume nothing and return False.
+        """
         keys, index = self._keys, self.index
         for offset, word in enumerate(words):
             if keys[index + offset] != word:
@@ -130,13 +136,17 @@ class Cursor:
         return True
 
     def expect(self, key: str) -> None:
+        """Consume the current token, which must have this key. Raises ParsingError otherwise."""
         if self.key != key:
             raise self.error(f"expecting '{key.upper()}'")
         self.index += 1
         self.key = self._keys[self.index]
 
     def name(self) -> str:
-        """An identifier: quoted, or any word that is not reserved."""
+        """Consume and return an identifier: a quoted one, or a word that is not reserved.
+
+        Raises ParsingError otherwise.
+        """
         if self.key == QUOTED or self.is_name():
             return self.advance()
         raise self.error("expecting an identifier")
@@ -146,17 +156,21 @@ class Cursor:
         return key == QUOTED or (key not in _NO_NAMES and (key[:1].isalpha() or key[:1] == "_"))
 
     def any_word(self) -> str:
-        """A word in a place where reserved ones are fine, too (after a dot, after AS)."""
+        """Consume and return an identifier in a position where reserved words are allowed too (after a
+        dot, after AS).
+        """
         if self.key == QUOTED or self.key[:1].isalpha() or self.key[:1] == "_":
             return self.advance()
         raise self.error("expecting an identifier")
 
     def string(self) -> str:
+        """Consume a string literal and return its value. Raises ParsingError for any other token."""
         if self.key != STRING:
             raise self.error("expecting STRING")
         return self.advance()
 
     def integer(self) -> int:
+        """Consume an unsigned integer literal and return its value. Raises ParsingError for any other token."""
         if self.key != NUMBER or not self.text.isdigit():
             raise self.error("expecting INTEGER_VALUE")
         return int(self.advance())
@@ -165,7 +179,7 @@ class Cursor:
         return -self.integer() if self.take("-") else self.integer()
 
     def listed(self, parse: Callable[[], _Item]) -> tuple[_Item, ...]:
-        """Any number of items in parentheses, with commas between them."""
+        """Parse a possibly empty, comma-separated list in parentheses, calling ``parse`` for each item."""
         items: list[_Item] = []
         self.expect("(")
         while not self.take(")"):
@@ -175,35 +189,38 @@ class Cursor:
         return tuple(items)
 
     def snippet(self, start: int, end_index: int) -> str:
-        """The source from a position to just before a token."""
+        """Return the source text from the character offset ``start`` up to the token with index ``end_index``."""
         end = self._starts[end_index] if end_index < len(self._starts) else self.end
         return self.source[start:end].rstrip()
 
     def error(self, expectation: str = "") -> ParsingError:
-        """The syntax error of this place, to be raised."""
+        """Return a syntax error at the current token, for the caller to raise."""
         start = self.start
         shown = "<EOF>" if self.index >= len(self._texts) else self.source[start : self._token_end()]
         message = f"mismatched input '{shown}' {expectation}"
         return syntax_error(self.source, start, message if expectation else f"no viable alternative at input '{shown}'")
 
     def _token_end(self) -> int:
-        """Where the token ends: before the next one or the blank in between."""
+        """Return the offset at which the current token ends: at the next token or the whitespace before it."""
         following = self._starts[self.index + 1] if self.index + 1 < len(self._starts) else self.end
         words = self.source[self.start : following].split(None, 1)
         return self.start + (len(words[0]) if words else 1)
 
 
 def syntax_error(source: str, start: int, message: str) -> ParsingError:
-    """``line L:C: message``; lines and columns count from 1."""
+    """Return a ParsingError of the form ``line L:C: message`` for an offset in the source.
+
+    Lines and columns count from 1.
+    """
     line = source.count("\n", 0, start) + 1
     column = start - (source.rfind("\n", 0, start) + 1) + 1
     return ParsingError(f"line {line}:{column}: {message}", position=start + 1)
 
 
 def cursors(text: str) -> list[Cursor]:
-    """One cursor per statement of the text; empty statements are left out.
+    """Tokenize the text and return one cursor for each non-empty statement.
 
-    Raises StatementTooComplex, and ParsingError for what is no token.
+    Raises ParsingError for a lexical error, and StatementTooComplex for excessive nesting.
     """
     bodies: dict[int, str] = {}
     plain = _without_dollar_quotes(text, bodies) if "$" in text and _DOLLAR_QUOTE.search(text) else text
@@ -237,7 +254,7 @@ def cursors(text: str) -> list[Cursor]:
             if len(content) > limits.NUMBER_CHARS_MAX:
                 raise syntax_error(text, start, f"a number has more than {limits.NUMBER_CHARS_MAX} characters")
             if not content.isdigit() and _NUMBER.fullmatch(content) is None:
-                raise syntax_error(text, start, f"mismatched input '{content}', which is no number")
+                raise syntax_error(text, start, f"mismatched input '{content}', which is not a number")
         elif key == STRING and start in bodies:
             content = bodies[start]
         elif key == STRING and token.token_type == TokenType.BYTE_STRING:
@@ -251,7 +268,7 @@ def cursors(text: str) -> list[Cursor]:
 
 
 def _checked(cursor: Cursor) -> Cursor:
-    """Refuse nesting that would be too deep for the recursive parts of the compiler."""
+    """Return the cursor, or raise StatementTooComplex if its statement nests too deeply for the recursive compiler."""
     depth = deepest = prefixes = 0
     for key in cursor._keys:
         if key in ("(", "[", "{"):
@@ -274,7 +291,10 @@ def _checked(cursor: Cursor) -> Cursor:
 
 
 def _without_dollar_quotes(text: str, bodies: dict[int, str]) -> str:
-    """The text with each dollar-quoted string replaced by a plain one of the same length; contents go to ``bodies``."""
+    """Return the text with each dollar-quoted string replaced by an ordinary string of the same length.
+
+    The original contents are stored in ``bodies`` by offset.
+    """
 
     def replaced(match: re.Match[str]) -> str:
         if match["dollar"] is None:
@@ -287,7 +307,7 @@ def _without_dollar_quotes(text: str, bodies: dict[int, str]) -> str:
 
 
 def _lexical_error(text: str) -> ParsingError:
-    """Find the string, identifier or comment that does not end."""
+    """Return a syntax error that points at the unterminated string, identifier or comment in the text."""
     place = 0
     for match in _PIECES.finditer(text):
         opening = match[0][:2] if match[0].startswith("/*") else match[0][0]
@@ -298,7 +318,7 @@ def _lexical_error(text: str) -> ParsingError:
 
 
 def _is_closed(piece: str, opening: str) -> bool:
-    """Whether a string, identifier or comment, the last piece of a text, ends."""
+    """Return True if the string, quoted identifier or comment at the end of the text is terminated."""
     if opening == "/*":
         return len(piece) > 3 and piece.endswith("*/")
     return piece.count(opening) % 2 == 0
@@ -309,7 +329,7 @@ _CONTROLS: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 
 
 def _unescaped(text: str, start: int, end: int) -> str:
-    """The value of an ``E'…'`` string whose content stands between these places. Raises ParsingError."""
+    """Decode the escapes of an ``E'…'`` string whose content is ``text[start:end]``. Raises ParsingError."""
 
     def value(match: re.Match[str]) -> str:
         escape = match[1]

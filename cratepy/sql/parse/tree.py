@@ -1,6 +1,7 @@
-"""The syntax tree of queries and expressions: what the grammar gives and the analyzer reads. Nothing here is resolved or typed.
+"""Defines the syntax tree of queries and expressions, which the grammar builds and the analyzer reads.
 
-Types keep the spelling they were written in, and numbers their digits, because output names show them.
+Nothing in it is resolved or typed. Types keep their spelling and numbers keep their digits, because output names show
+them.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class TypeName(msgspec.Struct, frozen=True):
-    """A type as written. ``name`` is in lower case without schema; ``depth`` counts array brackets."""
+    """A type as written. ``name`` is in lower case and unqualified; ``depth`` is the number of array dimensions."""
 
     name: str
     arguments: tuple[int, ...] = ()
@@ -50,7 +51,7 @@ class BitsWord(msgspec.Struct, frozen=True):
 
 
 class IntervalWord(msgspec.Struct, frozen=True):
-    """``INTERVAL '1' DAY``; ``unit`` and ``end`` are None without a field."""
+    """An interval literal such as ``INTERVAL '1' DAY``. ``unit`` and ``end`` are None if no field is given."""
 
     text: str
     unit: str | None = None
@@ -59,37 +60,37 @@ class IntervalWord(msgspec.Struct, frozen=True):
 
 
 class ParameterWord(msgspec.Struct, frozen=True):
-    """Counted from 0."""
+    """A parameter placeholder. ``index`` counts from 0."""
 
     index: int
 
 
 class DefaultWord(msgspec.Struct, frozen=True):
-    """DEFAULT in a VALUES row or an assignment."""
+    """The keyword DEFAULT in a VALUES row or an assignment."""
 
 
 class Name(msgspec.Struct, frozen=True):
-    """A column: one to four identifiers. ``start`` is its 0-based position in the text."""
+    """A column reference of one to four identifiers. ``start`` is its 0-based offset in the text."""
 
     parts: tuple[str, ...]
     start: int = -1
 
 
 class Star(msgspec.Struct, frozen=True):
-    """``*`` or ``t.*``."""
+    """The wildcard ``*`` or ``t.*``."""
 
     qualifier: tuple[str, ...] = ()
 
 
 class Unary(msgspec.Struct, frozen=True):
-    """``operator`` is ``-`` or ``not``."""
+    """A unary operation. ``operator`` is ``-`` or ``not``."""
 
     operator: str
     operand: Node
 
 
 class Binary(msgspec.Struct, frozen=True):
-    """Arithmetic, comparison, concatenation, bit and regular expression operators."""
+    """A binary operation: arithmetic, comparison, concatenation, bitwise or regular expression."""
 
     operator: str
     left: Node
@@ -97,7 +98,7 @@ class Binary(msgspec.Struct, frozen=True):
 
 
 class Logic(msgspec.Struct, frozen=True):
-    """A chain of AND or OR, flat however long it is."""
+    """A chain of AND or OR. It is one flat node however long it is."""
 
     operator: str
     operands: tuple[Node, ...]
@@ -109,7 +110,7 @@ class IsNull(msgspec.Struct, frozen=True):
 
 
 class IsTruth(msgspec.Struct, frozen=True):
-    """IS [NOT] TRUE / FALSE / UNKNOWN (None)."""
+    """The predicate IS [NOT] TRUE, FALSE or UNKNOWN. UNKNOWN has the value None."""
 
     operand: Node
     value: bool | None
@@ -151,7 +152,7 @@ class Like(msgspec.Struct, frozen=True):
 
 
 class Quantified(msgspec.Struct, frozen=True):
-    """``left OP ANY|ALL (right)``; ``operator`` may be like, ilike, not like, not ilike. ``right`` is a Query or a node."""
+    """The predicate ``left OP ANY|ALL (right)``. ``operator`` may also be like, ilike, not like or not ilike."""
 
     operator: str
     left: Node
@@ -171,7 +172,7 @@ class FrameEdge(msgspec.Struct, frozen=True):
 
 
 class WindowDef(msgspec.Struct, frozen=True):
-    """What stands in OVER: a name, a specification, or both. ``frame`` is unit, start, end."""
+    """The window of an OVER clause: a name, a specification, or both. ``frame`` is (unit, start, end)."""
 
     base: str | None = None
     partition_by: tuple[Node, ...] = ()
@@ -180,7 +181,9 @@ class WindowDef(msgspec.Struct, frozen=True):
 
 
 class Function(msgspec.Struct, frozen=True):
-    """A call. ``is_star`` is ``count(*)``; ``without_parentheses`` is ``current_date`` and its kin."""
+    """A function call. ``is_star`` is set for ``count(*)``, and ``without_parentheses`` for calls like
+    ``current_date``.
+    """
 
     name: tuple[str, ...]
     arguments: tuple[Node, ...] = ()
@@ -191,7 +194,7 @@ class Function(msgspec.Struct, frozen=True):
     over: WindowDef | None = None
     ignores_nulls: bool = False
     without_parentheses: bool = False
-    #: The output name if it is not the function's (``trim(leading …)`` is ltrim and called trim).
+    #: The output name, if it differs from the function's: ``trim(leading …)`` calls ltrim but is named trim.
     label: str | None = None
 
 
@@ -219,7 +222,7 @@ class Slice(msgspec.Struct, frozen=True):
 
 
 class FieldOf(msgspec.Struct, frozen=True):
-    """``(expression).field``."""
+    """A field access, ``(expression).field``."""
 
     base: Node
     field: str
@@ -234,7 +237,7 @@ class ObjectNode(msgspec.Struct, frozen=True):
 
 
 class RowNode(msgspec.Struct, frozen=True):
-    """``(a, b)``."""
+    """A row constructor such as ``(a, b)``."""
 
     items: tuple[Node, ...]
 
@@ -325,7 +328,7 @@ class FunctionTable(msgspec.Struct, frozen=True):
 
 
 class JoinTable(msgspec.Struct, frozen=True):
-    """``kind``: inner, left, right, full, cross."""
+    """A join in FROM. ``kind`` is inner, left, right, full or cross."""
 
     kind: str
     left: TableNode
@@ -352,7 +355,7 @@ class Select(msgspec.Struct, frozen=True):
 
 
 class SetNode(msgspec.Struct, frozen=True):
-    """``kind``: union, intersect, except."""
+    """A set operation. ``kind`` is union, intersect or except."""
 
     kind: str
     is_all: bool

@@ -1,4 +1,6 @@
-"""Type names: ``int``, ``varchar(3)``, ``double precision``, ``timestamp with time zone``, ``object(strict) as (…)``, ``t[]``."""
+"""Parses type names such as ``int``, ``varchar(3)``, ``timestamp with time zone``, ``object(strict) as (…)`` and
+``t[]``.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import NUMBER, QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import TypeName
 
-#: First words of types, for ``date '2020-01-01'``.
+#: The first words of the types that can prefix a literal, as in ``date '2020-01-01'``.
 TYPE_WORDS: Final = frozenset(name.split(" ")[0] for name in TYPE_NAMES if name[0] != '"') - {
     "interval",
     "object",
@@ -21,7 +23,7 @@ TYPE_WORDS: Final = frozenset(name.split(" ")[0] for name in TYPE_NAMES if name[
 
 
 def is_typed_literal(cursor: Cursor) -> bool:
-    """Whether a type and then a string stand here."""
+    """Return True if the cursor is at a type name that is followed by a string literal."""
     ahead = 1
     match cursor.key:
         case "double" if cursor.peek() == "precision":
@@ -36,7 +38,7 @@ def is_typed_literal(cursor: Cursor) -> bool:
 
 
 def parse_type(cursor: Cursor) -> TypeName:
-    """A type with its parameters and array brackets. Whether it exists is the analyzer's question."""
+    """Parse a type with its parameters and array brackets. The analyzer checks whether it exists."""
     if cursor.key == "array" and cursor.peek() == "(":
         cursor.advance()
         cursor.advance()
@@ -57,6 +59,7 @@ def parse_type(cursor: Cursor) -> TypeName:
 
 
 def _plain_type(cursor: Cursor) -> TypeName:
+    """Parse a possibly qualified type name and its numeric parameters."""
     is_quoted = cursor.key == QUOTED
     name = cursor.any_word()
     schema = None
@@ -79,6 +82,7 @@ def _plain_type(cursor: Cursor) -> TypeName:
 
 
 def _words(cursor: Cursor, name: str) -> str:
+    """Consume the remaining words of a multi-word type that begins with ``name``, and return the full name."""
     if name == "double" and cursor.take("precision"):
         return "double precision"
     if name in ("timestamp", "time"):
@@ -99,7 +103,7 @@ def _object_type(cursor: Cursor) -> TypeName:
         cursor.expect(")")
     columns: tuple[ColumnDef, ...] | None = None
     if cursor.key == "as" and cursor.peek() == "(":
-        from cratepy.sql.parse.columns import parse_column  # columns have types and types have columns
+        from cratepy.sql.parse.columns import parse_column  # columns and types import each other
 
         cursor.advance()
         cursor.advance()

@@ -1,4 +1,4 @@
-"""The grammar of constraints and locks that shards cannot enforce on their own. They are read over and noted in ``Cursor.unenforced``."""
+"""Parses constraints and locks that independent shards cannot enforce, and records them in ``Cursor.unenforced``."""
 
 from __future__ import annotations
 
@@ -6,10 +6,14 @@ from cratepy.sql.parse.tokens import Cursor
 
 
 def note_unique(cursor: Cursor, what: str) -> None:
-    cursor.unenforced.append(f"UNIQUE {what} is not enforced: only rows with the same primary key meet on one shard")
+    """Record that a UNIQUE constraint or index is not enforced."""
+    cursor.unenforced.append(
+        f"UNIQUE {what} is not enforced: only rows with the same primary key are guaranteed to be on the same shard"
+    )
 
 
 def note_lock(cursor: Cursor, what: str) -> None:
+    """Record that a lock is not enforced."""
     cursor.unenforced.append(f"{what} is not enforced: there are no locks; compare _seq_no and _primary_term instead")
 
 
@@ -21,6 +25,7 @@ def column_list(cursor: Cursor) -> list[str]:
 
 
 def _words(cursor: Cursor, between: str) -> list[str]:
+    """Parse one or more words separated by the token ``between``."""
     names = [cursor.any_word()]
     while cursor.take(between):
         names.append(cursor.any_word())
@@ -28,12 +33,13 @@ def _words(cursor: Cursor, between: str) -> list[str]:
 
 
 def take_deferral(cursor: Cursor) -> None:
+    """Skip optional DEFERRABLE, INITIALLY and NOT VALID clauses."""
     for words in ("not deferrable", "deferrable", "initially deferred", "initially immediate", "not valid"):
         cursor.take_words(*words.split())
 
 
 def take_reference(cursor: Cursor) -> bool:
-    """``[FOREIGN KEY (…)] REFERENCES table …``, if it stands here."""
+    """Skip ``[FOREIGN KEY (…)] REFERENCES table …`` and record it as unenforced. Return False if it is not there."""
     if cursor.take_words("foreign", "key"):
         column_list(cursor)
         cursor.expect("references")
@@ -48,12 +54,12 @@ def take_reference(cursor: Cursor) -> bool:
         if cursor.any_word() in ("no", "set"):
             cursor.any_word()
     take_deferral(cursor)
-    cursor.unenforced.append(f"REFERENCES {table} is not enforced: rows of two tables are never written in one step")
+    cursor.unenforced.append(f"REFERENCES {table} is not enforced: rows of two tables are never written atomically")
     return True
 
 
 def take_row_lock(cursor: Cursor) -> bool:
-    """``FOR UPDATE`` and its kin, if one stands here."""
+    """Skip a row-locking clause such as ``FOR UPDATE`` and record it as unenforced. Return False if there is none."""
     for strength in ("update", "no key update", "share", "key share"):
         if cursor.take_words("for", *strength.split()):
             if cursor.take("of"):

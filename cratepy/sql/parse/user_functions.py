@@ -1,4 +1,4 @@
-"""The grammar of CREATE and DROP FUNCTION and AGGREGATE."""
+"""Parses CREATE and DROP of functions and aggregates."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from cratepy.sql.parse.typenames import parse_type
 
 
 def parse_function(cursor: Cursor, *, is_drop: bool, or_replace: bool = False) -> FunctionNode:
+    """Parse the rest of CREATE or DROP for a FUNCTION or AGGREGATE. The cursor is at that keyword."""
     is_aggregate = cursor.advance() == "aggregate"
     is_optional = or_replace or (is_drop and cursor.take_words("if", "exists"))
     name = parse_qualified_name(cursor)
@@ -35,6 +36,6 @@ def parse_function(cursor: Cursor, *, is_drop: bool, or_replace: bool = False) -
 
 
 def _parameter(cursor: Cursor) -> TypeName:
-    """A type, perhaps behind a name."""
+    """Parse a parameter, a type with an optional name before it, and return the type."""
     first = parse_type(cursor)
     return first if cursor.key in (",", ")") else parse_type(cursor)

@@ -1,4 +1,4 @@
-"""The grammar of CREATE TYPE and ALTER TYPE."""
+"""Parses CREATE TYPE and ALTER TYPE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Words of the grammar with a part of their own. Which are reserved is ``functions.keywords``' to say."""
+"""Lists the keywords that the grammar treats specially. The reserved words are in ``functions.keywords``."""
 
 from __future__ import annotations
 

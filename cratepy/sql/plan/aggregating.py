@@ -1,9 +1,12 @@
-"""Where an aggregation runs.
+"""Decides where an aggregation runs.
 
-Rows that are together, or partitioned by the group keys already, are aggregated where they are. Otherwise each node
-aggregates its own rows first and the parts are merged: on the handler, or, if there may be many groups (a large input, many by the
-statistics, or a DISTINCT of unknown size), partitioned by the keys over the nodes that made them. An aggregate that cannot be computed in
-parts gets its rows unaggregated, partitioned unless they are surely few; so do groups of a few rows each, which a node alone would hardly shrink.
+Rows that are on one node, or already partitioned by the group keys, are aggregated in place. Otherwise each node
+computes partial aggregates, and these are merged on the handler node. If there may be many groups (a large input, a
+high estimate, or a DISTINCT of unknown size), the partial aggregates are instead partitioned by key over the nodes that
+produced them.
+
+If an aggregate has no partial form, the raw rows are sent, and they are partitioned unless they are certain to be few.
+Raw rows are also sent when the groups have only a few rows each, since partial aggregation would barely reduce them.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from cratepy.sql.plan.likely_rows import has_small_groups
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """An aggregation's aggregates in two steps."""
+    """An aggregation's aggregates, split into partial aggregates, their merge, and the final expressions."""
 
     partial: tuple[Item, ...]
     merged: tuple[Item, ...]
@@ -31,7 +34,7 @@ class Parts:
 
 
 def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, shop: Workshop) -> Fragment:
-    """The aggregation of a fragment's rows as a fragment."""
+    """Return the fragment that aggregates the rows of ``fragment``, adding exchanges where they are needed."""
     if fragment.is_together or _keeps_groups_apart(aggregation, fragment):
         return _whole(aggregation, fragment)
     parts = split_aggregates(aggregation.aggregates, shop.new_id)
@@ -41,19 +44,22 @@ def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, shop: W
         return _unsplit(aggregation, fragment, shop, keys=() if is_few else keys)
     if keys and aggregation.likely_rows > limits.GATHERED_GROUPS_MAX and has_small_groups(aggregation, shop.estimates):
         return _unsplit(aggregation, fragment, shop, keys=keys)
-    # DISTINCT often keeps most of its rows; aggregates are asked for because they do not.
+    # DISTINCT often keeps most of its rows, whereas queries with aggregates usually reduce them.
     is_many = shop.estimates.is_large(aggregation.child) or aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
     is_many = is_many or not (aggregation.aggregates or shop.estimates.is_small(aggregation.child))
     return _in_parts(aggregation, fragment, parts, shop, keys=keys if is_many else ())
 
 
 def _hash_keys(aggregation: Aggregation) -> tuple[int, ...]:
-    """Ids of the group keys that may be partitioned by. Some are enough: they bring every group together."""
+    """Return the ids of the group keys that can be hash-partitioned.
+
+    A subset of the keys still keeps each group together.
+    """
     return tuple(item.id for item in aggregation.keys if is_partitionable(item.expression.type))
 
 
 def _keeps_groups_apart(aggregation: Aggregation, fragment: Fragment) -> bool:
-    """Whether every group is on one node: the rows are partitioned by columns that are all group keys."""
+    """Return True if each group is already on a single node, because the rows are partitioned by group keys only."""
     if fragment.partitioning is None or not aggregation.keys:
         return False
     grouped = {item.expression.id for item in aggregation.keys if isinstance(item.expression, Column)}
@@ -61,6 +67,7 @@ def _keeps_groups_apart(aggregation: Aggregation, fragment: Fragment) -> bool:
 
 
 def _whole(aggregation: Aggregation, fragment: Fragment) -> Fragment:
+    """Aggregate the fragment's rows in one step on the nodes where they are, keeping the partitioning if possible."""
     below = grown(fragment, msgspec.structs.replace(aggregation, child=fragment.relation))
     renamed: dict[int, set[int]] = {}
     for item in aggregation.keys:
@@ -78,7 +85,7 @@ def _whole(aggregation: Aggregation, fragment: Fragment) -> Fragment:
 
 
 def split_aggregates(aggregates: tuple[Item, ...], new_id: Callable[[], int]) -> Parts | None:
-    """All aggregates in two steps; None if one of them cannot be split."""
+    """Split all aggregates into partial, merge and final steps. Return None if one of them cannot be split."""
     partial: list[Item] = []
     merged: list[Item] = []
     final: list[Item] = []
@@ -95,14 +102,16 @@ def split_aggregates(aggregates: tuple[Item, ...], new_id: Callable[[], int]) ->
 
 
 def passed_keys(aggregation: Aggregation) -> tuple[Item, ...]:
-    """The group keys as columns of the aggregation's rows."""
+    """Return items that pass the aggregation's output key columns through to the operator above it."""
     return tuple(Item(k.id, k.name, Column(k.id, k.name, k.expression.type)) for k in aggregation.keys)
 
 
 def _in_parts(
     aggregation: Aggregation, fragment: Fragment, parts: Parts, shop: Workshop, *, keys: tuple[int, ...]
 ) -> Fragment:
-    """``keys``: what to partition the parts by; none gathers them."""
+    """Aggregate partially on each node, then merge the results: partitioned by ``keys``, or on the handler node if
+    none.
+    """
     partial = grown(fragment, msgspec.structs.replace(aggregation, child=fragment.relation, aggregates=parts.partial))
     moved = shop.partitioned(partial, keys, fragment.nodes) if keys else shop.at_handler(partial)
     passed = passed_keys(aggregation)
@@ -113,9 +122,10 @@ def _in_parts(
 
 
 def _unsplit(aggregation: Aggregation, fragment: Fragment, shop: Workshop, *, keys: tuple[int, ...]) -> Fragment:
+    """Send the raw rows, partitioned by ``keys`` or gathered if there are none, and aggregate them in one step."""
     if not keys:
         return _whole(aggregation, shop.at_handler(fragment))
-    # Keys that are columns of the input under another id, or computed, become columns before the rows are sent.
+    # Computed or renamed keys must become columns before the rows are sent.
     new = [
         item for item in aggregation.keys if not (isinstance(item.expression, Column) and item.expression.id == item.id)
     ]

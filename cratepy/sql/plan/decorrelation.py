@@ -1,9 +1,8 @@
-"""Correlated subqueries as joins: predicates on outer columns pulled up out of the subquery.
+"""Decorrelates subqueries by pulling the predicates on outer columns up to the top, where they become a join condition.
 
-A subquery's rows are its own rows that satisfy the predicates naming the outer query's columns. If those predicates can be
-pulled to its top, they are a join condition and the rest no longer depends on the outer row. Pulling is safe through filters,
-projections (which then also give the columns needed), sorts, inner joins and the left side of left joins; anything else
-that has an outer column below makes the whole fail, and the subquery stays an Apply.
+After that, the rest of the subquery no longer depends on the outer row. Predicates can be pulled up through filters,
+projections (which then also return the columns needed), sorts, inner joins and the left side of left joins. If an outer
+column occurs below any other operator, decorrelation fails and the subquery stays an Apply.
 """
 
 from __future__ import annotations
@@ -30,14 +29,19 @@ Ids = frozenset[int]
 
 @dataclass(frozen=True, slots=True)
 class Pulled:
-    """A subquery without outer columns of the given ids, and the predicates that held them (as plain columns)."""
+    """A subquery that no longer refers to the outer columns, and the predicates that did, rewritten to use ordinary
+    columns.
+    """
 
     relation: Relation
     predicates: tuple[Expression, ...]
 
 
 def pull_for_existence(right: Relation, outer: Ids) -> Pulled | None:
-    """As :func:`pull`, for EXISTS: what the subquery gives does not matter, only whether it has a row."""
+    """Pull up the correlated predicates of an EXISTS subquery, like :func:`pull_up_predicates`.
+
+    Only the existence of a row matters, so projections, sorts and positive limits at the top are dropped first.
+    """
     while True:
         match right:
             case Project() | Sort():
@@ -49,7 +53,10 @@ def pull_for_existence(right: Relation, outer: Ids) -> Pulled | None:
 
 
 def pull(relation: Relation, outer: Ids) -> Pulled | None:
-    """Pull the predicates that name outer columns; None if one cannot be pulled. All output columns stay."""
+    """Separate a subquery from its predicates on the ``outer`` columns, keeping all of its output columns.
+
+    Returns None if a reference to an outer column cannot be pulled up.
+    """
     result = _pull(relation, outer)
     if result is None or outer_references(result.relation) & outer:
         return None
@@ -57,6 +64,7 @@ def pull(relation: Relation, outer: Ids) -> Pulled | None:
 
 
 def _pull(relation: Relation, outer: Ids) -> Pulled | None:
+    """Pull the predicates on the ``outer`` columns up through one operator and its inputs, or return None."""
     if not outer_references(relation) & outer:
         return Pulled(relation, ())
     match relation:
@@ -73,6 +81,7 @@ def _pull(relation: Relation, outer: Ids) -> Pulled | None:
 
 
 def _pull_filter(relation: Filter, outer: Ids) -> Pulled | None:
+    """Pull up the correlated predicates of a filter and its input. The other predicates stay in the filter."""
     below = _pull(relation.child, outer)
     if below is None:
         return None
@@ -83,6 +92,7 @@ def _pull_filter(relation: Filter, outer: Ids) -> Pulled | None:
 
 
 def _pull_project(relation: Project, outer: Ids) -> Pulled | None:
+    """Pull correlated predicates up through a projection, adding the columns that they need to its output."""
     if any(outer_columns_of(item.expression) & outer for item in relation.items):
         return None
     below = _pull(relation.child, outer)
@@ -99,12 +109,13 @@ def _pull_project(relation: Project, outer: Ids) -> Pulled | None:
 
 
 def _pull_join(relation: Join, outer: Ids) -> Pulled | None:
+    """Pull correlated predicates up through an inner or cross join, or from the left input of a left join."""
     left = _pull(relation.left, outer)
     right = _pull(relation.right, outer) if relation.kind != "left" else Pulled(relation.right, ())
     if left is None or right is None:
         return None
     if relation.kind == "left":
-        # The condition decides what is matched, not what is given: it has to stay.
+        # The condition of a left join decides which rows match, not which are returned, so it has to stay.
         return Pulled(msgspec.structs.replace(relation, left=left.relation), left.predicates)
     own, pulled = _separate(conjuncts(relation.condition), outer)
     condition = conjunction(own)
@@ -113,13 +124,15 @@ def _pull_join(relation: Join, outer: Ids) -> Pulled | None:
 
 
 def _separate(predicates: Sequence[Expression], outer: Ids) -> tuple[list[Expression], list[Expression]]:
-    """Predicates without those outer columns, and the others with them as plain columns."""
+    """Split predicates into those that do not refer to ``outer`` columns and those that do, rewritten to ordinary
+    columns.
+    """
     own = [p for p in predicates if not outer_columns_of(p) & outer]
     return own, [as_plain(p, outer) for p in predicates if outer_columns_of(p) & outer]
 
 
 def as_plain(expression: Expression, outer: Ids) -> Expression:
-    """Outer columns of those ids as columns of the same operator."""
+    """Replace each OuterColumn whose id is in ``outer`` with an ordinary Column."""
 
     def change(node: Expression) -> Expression:
         if isinstance(node, OuterColumn) and node.id in outer:
@@ -130,7 +143,9 @@ def as_plain(expression: Expression, outer: Ids) -> Expression:
 
 
 def equality_with(predicate: Expression, outer: Ids) -> tuple[Expression, Expression] | None:
-    """(outer side, inner side) of an equality between expressions of one side each."""
+    """Return (outer side, inner side) if the predicate equates an outer expression with an inner one,
+    otherwise None.
+    """
     match predicate:
         case Call(function="op_=", arguments=(one, other)):
             for outside, inside in ((one, other), (other, one)):

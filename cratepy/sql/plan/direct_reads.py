@@ -1,15 +1,12 @@
-"""Which queries the handler answers without phases: rows by primary key, and the number of rows of a table.
+"""Detects queries that the handler node answers without distributed phases: reads by primary key, and table row counts.
 
-In: an optimized relation. Out: the same with a :class:`KeyRead` or :class:`RowCount` for its scan, or None if it is to be searched.
+The scan of such a query is replaced by a :class:`KeyRead` or :class:`RowCount`. A predicate pins the primary key if it
+restricts it to a list of values, with ``=``, ``IN`` or ``= ANY`` of an array literal, joined by AND (which combines
+columns) and OR (which adds keys). For a single-column key, ``= ANY($1)`` reads as many keys as the array has.
 
-A predicate pins the primary key if it leaves only a list of keys that a row may have: ``=``, ``IN``, ``= ANY`` of an array
-literal, joined by AND (which combines columns) and OR (which adds keys). Such rows are read in real time, whatever else the
-statement asks of them: the rest of the predicate is tested on the rows that were found. Above
-``PRIMARY_KEY_GETS_MAX`` keys a scan is better. After CrateDB's ``EqualityExtractor``, ``DocKeys``, ``Get`` and ``Count``.
-
-``= ANY($1)`` of an array parameter is a read of as many keys as it has, where the key is one column.
-
-Keys inside joins, aggregations and subqueries are searched (yet): they see the last refresh.
+These rows are read in real time, and the rest of the predicate is evaluated on the rows that were found. Above
+``PRIMARY_KEY_GETS_MAX`` keys a scan is better. Tables inside joins, aggregations and subqueries are always scanned, so
+they see the last refresh. Modelled on CrateDB's ``EqualityExtractor``, ``DocKeys``, ``Get`` and ``Count``.
 """
 
 from __future__ import annotations
@@ -67,12 +64,12 @@ from cratepy.sql.plan.walk import (
     operators,
 )
 
-#: System columns that a row read by key has: ``_score`` is NULL, for nothing was searched. ``_docid`` exists only there.
+#: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
 GET_SYSTEM_COLUMNS: Final = frozenset({"_id", "_uid", "_version", "_seq_no", "_primary_term", "_raw", "_doc", "_score"})
-#: Functions that only an index can answer.
+#: Functions that can only be evaluated with an index.
 _INDEX_FUNCTIONS: Final = frozenset({"match", "knn_match"})
 
-#: Values of some key columns, by source, that a row must have together.
+#: Values for some of the key columns, by source, which a row must have at the same time.
 Assignment = dict[str, Expression]
 
 _REPEATED_COLUMNS_MAX: Final = 2
@@ -80,7 +77,7 @@ _REPEATED_COLUMNS_MAX: Final = 2
 
 @dataclass(frozen=True, slots=True)
 class KeySet:
-    """The keys a predicate allows; ``is_exact`` if every row with such a key satisfies it."""
+    """The keys that a predicate allows. ``is_exact`` is True if every row with such a key satisfies the predicate."""
 
     assignments: tuple[Assignment, ...]
     is_exact: bool
@@ -90,7 +87,10 @@ class KeySet:
 
 
 def as_row_count(relation: Relation, columns: tuple[OutputColumn, ...], state: ClusterState) -> RowCount | None:
-    """``SELECT count(*) FROM t``. Raises ShardUnavailable: the count of some of the shards would be wrong."""
+    """Return a RowCount if the relation is an unfiltered ``SELECT count(*) FROM t``, otherwise None.
+
+    Raises ShardUnavailable, because a count of only some shards would be wrong.
+    """
     if isinstance(relation, Project):
         match relation.items:
             case (Item(expression=Column(id=named)),):
@@ -114,7 +114,10 @@ def as_row_count(relation: Relation, columns: tuple[OutputColumn, ...], state: C
 
 
 def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
-    """The relation over rows whose keys its filter pins; None for anything but projections, sorts and limits of one table."""
+    """Rewrite a single-table query whose filter pins the primary key to use a KeyRead, or return None.
+
+    Only projections, sorts and limits may be above the scan.
+    """
     above: list[Project | Sort | Limit] = []
     scan = relation
     while isinstance(scan, Project | Sort | Limit):
@@ -147,12 +150,15 @@ def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
 
 
 def _over(operator: Project | Sort | Limit, child: Relation) -> Relation:
-    """The operator over the child; a choice of columns goes as far down as they allow, at best into the read itself."""
+    """Put the operator on top of ``child``.
+
+    A projection that only selects columns is pushed down, if possible into the read.
+    """
     if not isinstance(operator, Project) or not all(isinstance(item.expression, Column) for item in operator.items):
         return with_children(operator, [child])
     chosen = {item.expression.id: item for item in operator.items if isinstance(item.expression, Column)}
     match child:
-        # The read makes a copy of a value for each time that it is named, where a projection checks the size.
+        # The read copies a value each time that it is selected, whereas a projection checks the size.
         case KeyRead(filter=None) if len(operator.items) <= len(chosen) + _REPEATED_COLUMNS_MAX:
             stored = {column.id: column for column in child.columns}
             taken = [(item, stored[column]) for item in operator.items for column in columns_of(item.expression)]
@@ -168,13 +174,14 @@ def _over(operator: Project | Sort | Limit, child: Relation) -> Relation:
 
 
 def _renamed(column: Expression, chosen: Mapping[int, Item]) -> Expression:
+    """Return a reference to the output column under which a projection passes ``column`` on."""
     assert isinstance(column, Column)
     item = chosen[column.id]
     return Column(item.id, item.name, column.type)
 
 
 def _keeps_a_row(operator: Project | Sort | Limit) -> bool:
-    """Whether it means nothing for a single row."""
+    """Return True if the operator has no effect on an input of at most one row."""
     match operator:
         case Sort():
             return True
@@ -185,6 +192,7 @@ def _keeps_a_row(operator: Project | Sort | Limit) -> bool:
 
 
 def _is_readable(column: ScanColumn) -> bool:
+    """Return True if a read by key can return this column."""
     return not column.source.startswith("_") or column.source in GET_SYSTEM_COLUMNS
 
 
@@ -193,7 +201,7 @@ def _is_readable(column: ScanColumn) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class _Pinned:
-    """What a filter says about the key: see :class:`KeyRead`."""
+    """The keys and the residual predicate that were extracted from a filter. The fields are as in :class:`KeyRead`."""
 
     keys: tuple[tuple[Expression, ...], ...]
     residual: Expression | None
@@ -202,7 +210,10 @@ class _Pinned:
 
 
 def _keys_of(scan: Scan, table: TableDefinition) -> _Pinned | None:
-    """The keys, and what else a row must satisfy; None if the filter pins no key."""
+    """Extract the primary keys (or ``_id`` values) and the residual predicate from a scan's filter.
+
+    Returns None if the filter does not pin the key.
+    """
     assert scan.filter is not None
     if is_volatile(scan.filter) or _asks_index(scan.filter):
         return None
@@ -225,7 +236,9 @@ def _keys_of(scan: Scan, table: TableDefinition) -> _Pinned | None:
 
 
 def _listed(predicate: Expression, sources: dict[int, str], *, is_by_id: bool) -> _Pinned | None:
-    """``key = ANY(array)``, maybe beside other conditions, of an array that is known when the statement runs."""
+    """Extract a conjunct ``key = ANY(array)`` whose array is known only at run time, or return None if
+    there is none.
+    """
     parts = conjuncts(predicate)
     for place, part in enumerate(parts):
         match part:
@@ -243,7 +256,10 @@ def _listed(predicate: Expression, sources: dict[int, str], *, is_by_id: bool) -
 
 
 def _key_column(operand: Expression) -> Column | None:
-    """The column, also as a wider integer: the number, and so the key's text, is the same."""
+    """Return the column that the operand refers to, or None.
+
+    An implicit cast to a wider integer is ignored, since it changes neither the number nor the key string.
+    """
     if isinstance(operand, Cast) and operand.is_implicit and operand.type.kind in INTEGER_KINDS:
         argument = operand.argument
         if isinstance(argument, Column) and argument.type.kind in INTEGER_KINDS:
@@ -252,7 +268,10 @@ def _key_column(operand: Expression) -> Column | None:
 
 
 def _residual(predicate: Expression, sources: dict[int, str]) -> Expression | None:
-    """What the keys do not say: the predicates beside them, or the whole if keys and the rest cannot be told apart."""
+    """Return the part of the predicate that must still be evaluated after reading by key.
+
+    That is the conjuncts that do not restrict the key, or the whole predicate if they cannot be separated.
+    """
     parts = conjuncts(predicate)
     found = [_allowed(part, sources) for part in parts]
     keyed = _all_of([keys for keys in found if keys is not None])
@@ -262,19 +281,21 @@ def _residual(predicate: Expression, sources: dict[int, str]) -> Expression | No
 
 
 def _different(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Expression, ...], ...]:
+    """Remove duplicate keys if all their values are literals. Otherwise return the keys unchanged."""
     if all(isinstance(value, Literal) for key in keys for value in key):
-        # Their texts tell 0.0 from -0.0.
+        # Compare as strings, which distinguishes 0.0 from -0.0.
         seen = {tuple(str(value.value) for value in key if isinstance(value, Literal)): key for key in keys}
         return tuple(seen.values())
     return tuple(keys)
 
 
 def _asks_index(expression: Expression) -> bool:
+    """Return True if the expression calls ``match`` or ``knn_match``, which need an index."""
     return any(isinstance(node, Call) and node.function in _INDEX_FUNCTIONS for node in nodes(expression))
 
 
 def _allowed(predicate: Expression, sources: dict[int, str]) -> KeySet | None:
-    """The keys the predicate allows; None if it says nothing about them."""
+    """Return the keys that the predicate allows, or None if it does not restrict the key columns in ``sources``."""
     match predicate:
         case Call(function="op_and"):
             return _all_of([_allowed(part, sources) for part in conjuncts(predicate)])
@@ -294,6 +315,7 @@ def _allowed(predicate: Expression, sources: dict[int, str]) -> KeySet | None:
 
 
 def _one_of(operand: Expression, values: Sequence[Expression], sources: dict[int, str]) -> KeySet | None:
+    """Return the keys allowed by ``operand IN (values)``, or None unless it compares a key column with constants."""
     column = _key_column(operand)
     if column is None or column.id not in sources or len(values) > limits.PRIMARY_KEY_GETS_MAX:
         return None
@@ -302,7 +324,7 @@ def _one_of(operand: Expression, values: Sequence[Expression], sources: dict[int
         return None
     known = [value for value in values if not (isinstance(value, Literal) and value.value is None)]
     if column.type.kind == "numeric" and any(value.type != column.type for value in known):
-        return None  # Equal numbers of different scale have different texts, and the text is the key.
+        return None  # Equal numbers of different scale have different strings, and the string is the key.
     if column.type.kind in FLOAT_KINDS:
         known = [key for value in known for key in _equal_floats(value)]
     return KeySet(tuple({source: value} for value in known), is_exact=True)
@@ -325,6 +347,7 @@ def _with_both_zeros(array: Expression, element: DataType) -> Expression:
 
 
 def _all_of(found: list[KeySet | None]) -> KeySet | None:
+    """Combine the key sets of predicates joined by AND. Return None if there is none, or there are too many keys."""
     result: KeySet | None = None
     is_exact = None not in found
     for keys in found:
@@ -337,7 +360,7 @@ def _all_of(found: list[KeySet | None]) -> KeySet | None:
             return None
         pairs = [(a, b) for a in result.assignments for b in keys.assignments]
         overlaps = any(a.keys() & b.keys() for a, b in pairs)
-        # Two demands on one column: the keys of the first are tested for the second.
+        # Two restrictions of one column: the keys of the first must still be tested against the second.
         is_exact = is_exact and not overlaps
         if all(b.keys() <= a.keys() for a, b in pairs):
             merged = result.assignments
@@ -348,6 +371,7 @@ def _all_of(found: list[KeySet | None]) -> KeySet | None:
 
 
 def _any_of(found: list[KeySet | None]) -> KeySet | None:
+    """Combine the key sets of predicates joined by OR. Return None if one is missing, or there are too many keys."""
     total: list[Assignment] = []
     is_exact = True
     for keys in found:

@@ -1,6 +1,7 @@
-"""Aggregation before a join, where that leaves few rows to join.
+"""Applies eager aggregation: aggregates one side of a join partially before the join, where that leaves few rows to
+join.
 
-In: an optimized relation and the row estimates. Out: the same rows, with ::
+::
 
     Aggregation [al.name] [count(*)]            Project [al.name, final]
       Join f.carrier = al.carrier                 Aggregation [al.name] [merged]
@@ -9,13 +10,15 @@ In: an optimized relation and the row estimates. Out: the same rows, with ::
                                                         Scan flights f
                                                       Scan airlines al
 
-A group of partial results stands for its rows in the join: a row of the other side that matches one of them matches all,
-because what the condition and the group keys name is equal within the group. Joins over the joined side are passed in the
-same way, so that a star around a table of facts is joined to groups of facts. It is done only if the groups are surely
-much fewer than the rows: keys are bounded by the rows of the tables they refer to, nothing else is known of them. Arguments
-of aggregates are computed before the join has dropped rows, so only those that cannot fail are taken.
+A partial group can represent its rows in the join: a row of the other side that matches one of them matches all,
+because the columns used by the condition and the group keys are equal within the group. The rewrite recurses into joins
+on the grouped side, so in a star schema the dimensions are joined to groups of facts.
 
-After "Eager Aggregation and Lazy Aggregation", Yan and Larson, VLDB 1995 (eager count and eager group-by).
+It applies only if the groups are certain to be much fewer than the rows. The only known bound on a key's distinct
+values is the row count of the table that it refers to. Aggregate arguments are now evaluated before the join drops
+rows, so they must be unable to fail.
+
+Source: "Eager Aggregation and Lazy Aggregation", Yan and Larson, VLDB 1995 (eager count and eager group-by).
 """
 
 from __future__ import annotations
@@ -47,17 +50,17 @@ from cratepy.sql.plan.likely_rows import likely_rows
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import columns_of, output_ids
 
-#: Kinds of join in which the left (right) side may be grouped before: those that keep or drop all rows of a group alike.
+#: The join kinds whose left (right) side may be grouped first: those that keep or drop all rows of a group alike.
 _LEFT_KINDS: Final = frozenset({"inner", "left", "semi", "anti"})
 _RIGHT_KINDS: Final = frozenset({"inner", "right"})
 _NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real"})
 
-#: Column id → how many values it has at most.
+#: An upper bound on the number of distinct values, by column id.
 Bounds = Mapping[int, float]
 
 
 def group_early(relation: Relation, estimates: Estimates, new_id: Callable[[], int]) -> Relation:
-    """The relation with aggregations put below joins where that pays."""
+    """Push partial aggregations below the joins of a relation wherever that greatly reduces the rows to join."""
     if isinstance(relation, Aggregation) and isinstance(relation.child, Join):
         early = _grouped(relation, estimates, {}, new_id)
         if early is not None:
@@ -68,7 +71,10 @@ def group_early(relation: Relation, estimates: Estimates, new_id: Callable[[], i
 def _grouped(
     aggregation: Aggregation, estimates: Estimates, known: Bounds, new_id: Callable[[], int]
 ) -> Relation | None:
-    """The aggregation of a join with one side grouped before; None if that cannot be done or does not pay."""
+    """Rewrite an aggregation over a join so that one side is grouped first.
+
+    Return None if that is invalid or not worthwhile.
+    """
     join = aggregation.child
     assert isinstance(join, Join)
     side = _side(join, estimates)
@@ -77,7 +83,7 @@ def _grouped(
     bounds = {**known, **_bounds_of_keys(join, side, estimates)}
     named = columns_of(join.condition, *(key.expression for key in aggregation.keys))
     keys = tuple(column for column in output_columns(side) if column.id in named)
-    # What the join drops need not be grouped at all.
+    # Rows that the join would drop would not have been grouped at all.
     rows = min(likely_rows(side, estimates) or 0, likely_rows(join, estimates) or 0)
     groups = _groups({key.id for key in keys}, side, bounds, estimates)
     if rows < limits.EARLY_GROUPING_ROWS_MIN or groups * limits.EARLY_GROUPING_FACTOR > rows:
@@ -94,11 +100,12 @@ def _grouped(
 
 
 def _passed(column: OutputColumn) -> Item:
+    """Return an item that passes the column through unchanged."""
     return Item(column.id, column.name, Column(column.id, column.name, column.type))
 
 
 def _side(join: Join, estimates: Estimates) -> Relation | None:
-    """The larger side, if it may be grouped before the join."""
+    """Return the larger input of the join if the join kind allows grouping it first, otherwise None."""
     left, right = estimates.rows(join.left), estimates.rows(join.right)
     if left is None or right is None:
         return None
@@ -108,7 +115,11 @@ def _side(join: Join, estimates: Estimates) -> Relation | None:
 
 
 def _is_simple(aggregation: Aggregation, join: Join, ids: frozenset[int]) -> bool:
-    """Whether the aggregates are of the side's columns as they are, and nothing gives another value when asked again."""
+    """Return True if the aggregates can be computed before the join.
+
+    They must use only the columns ``ids``, be unable to fail and have no ORDER BY. The group keys and the join
+    condition must not be volatile.
+    """
     assert join.condition is not None
     if is_volatile(join.condition) or any(is_volatile(key.expression) for key in aggregation.keys):
         return False
@@ -122,7 +133,7 @@ def _is_simple(aggregation: Aggregation, join: Join, ids: frozenset[int]) -> boo
 
 
 def _is_safe(expression: Expression) -> bool:
-    """A column, or an integer column as a double: what can be computed of any row."""
+    """Return True if the expression cannot fail on any row: a column, or a numeric column cast to double precision."""
     if isinstance(expression, Cast):
         return expression.type.kind == "double precision" and (
             isinstance(expression.argument, Column) and expression.argument.type.kind in _NUMBERS
@@ -134,11 +145,11 @@ def _may_group(column: OutputColumn) -> bool:
     return is_partitionable(column.type)
 
 
-# --- how many groups -------------------------------------------------------------------------------------------------
+# --- number of groups ------------------------------------------------------------------------------------------------
 
 
 def _bounds_of_keys(join: Join, side: Relation, estimates: Estimates) -> dict[int, float]:
-    """A column that refers to a table has about as many values as the table has rows."""
+    """Bound the distinct values of each join key of ``side`` by the row count of the table that it is joined to."""
     is_left = side is join.left
     other = join.right if is_left else join.left
     found: dict[int, float] = {}
@@ -150,7 +161,10 @@ def _bounds_of_keys(join: Join, side: Relation, estimates: Estimates) -> dict[in
 
 
 def _groups(ids: Iterable[int], relation: Relation, bounds: Bounds, estimates: Estimates) -> float:
-    """How many different rows the columns have at most: of each joined table no more than it has rows."""
+    """Return an upper bound on the distinct combinations of these columns.
+
+    Each joined table contributes at most its rows.
+    """
     wanted, groups = set(ids), 1.0
     for member in _members(relation):
         mine = wanted & output_ids(member)
@@ -162,6 +176,7 @@ def _groups(ids: Iterable[int], relation: Relation, bounds: Bounds, estimates: E
 
 
 def _members(relation: Relation) -> list[Relation]:
+    """Return the inputs of a tree of joins, from left to right."""
     if isinstance(relation, Join):
         return [*_members(relation.left), *_members(relation.right)]
     return [relation]

@@ -1,10 +1,12 @@
-"""How many rows an operator gives, as far as anybody knows.
+"""Estimates the number of rows of an operator from the tables' row counts, ignoring filters.
 
-In: row counts of tables (uuid → rows), if the caller has them. Out: an upper bound or a fair guess, or None for unknown.
-The only decisions made with it are where rows travel (broadcast or partition) and which join comes first, never what a plan answers. What unknown means
-is the asker's choice: rows as they are (joins, DISTINCT, whole groups) count as many, because broadcasting or gathering too
-many can exhaust a node; groups that every node has made already count as few, because partitioning them costs a hop.
-Filters do not lower the estimate: it is the broadcast's safety that counts.
+The result is an upper bound or a reasonable guess, or None if it is unknown. It affects only the choice of exchanges
+(broadcast or partition) and the join order, never the result. Filters do not lower the estimate, because it has to keep
+broadcasts safe.
+
+The caller decides how to treat an unknown size. Raw rows (joins, DISTINCT, unsplit aggregations) count as many, because
+broadcasting or gathering too many can exhaust a node. Partial aggregates count as few, because partitioning them costs
+an extra hop.
 """
 
 from __future__ import annotations
@@ -36,13 +38,13 @@ from cratepy.model.statistics import Statistics, no_statistics
 from cratepy.model.subcolumns import known_key_part
 from cratepy.records import dataclass
 
-#: What a system table is taken for: they are the size of the schema or of the cluster.
+#: The assumed row count of a system table. Such tables are about as large as the schema or the cluster.
 SYSTEM_TABLE_ROWS: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Estimates:
-    """Row counts of the tables of a statement."""
+    """The table sizes, statistics and node load that are available for planning a statement."""
 
     table_rows: Mapping[str, int] = field(default_factory=dict)
     #: Tables by uuid, for their keys.
@@ -50,7 +52,7 @@ class Estimates:
     #: Nodes that are much busier than the others.
     busy_nodes: Set[str] = frozenset()
     statistics: Statistics = no_statistics
-    #: The most rows that each materialized WITH query gives, by its number.
+    #: The upper estimate of rows for each materialized WITH query, by its number.
     materialized_rows: Mapping[int, int | None] = field(default_factory=dict)
 
     def with_materialized(self, queries: tuple[Relation, ...]) -> Estimates:
@@ -62,7 +64,7 @@ class Estimates:
         return estimates
 
     def rows(self, relation: Relation) -> int | None:
-        """Rows the relation gives at most, or None."""
+        """Return an upper estimate of the relation's rows that ignores filters, or None if it is unknown."""
         match relation:
             case Scan():
                 known = self.table_rows.get(relation.table_uuid)
@@ -92,23 +94,23 @@ class Estimates:
                 return self.rows(below[0]) if len(below) == 1 else None
 
     def has_key(self, scan: Scan, ids: Set[int]) -> bool:
-        """Whether the table's primary key is among these columns."""
+        """Return True if the scanned table has a primary key and all its columns are among ``ids``."""
         table = self.tables.get(scan.table_uuid)
         key = [] if table is None else [known_key_part(table.definition, part) for part in table.definition.primary_key]
         return bool(key) and {part.source for part in key} <= {c.source for c in scan.columns if c.id in ids}
 
     def is_small(self, relation: Relation) -> bool:
-        """Whether all its rows may be given to every node, or to one."""
+        """Return True if the relation is known to be small enough to broadcast to every node or to gather on one."""
         rows = self.rows(relation)
         return rows is not None and rows <= limits.BROADCAST_ROWS_MAX
 
     def is_spread(self, scan: Scan) -> bool:
-        """Whether the table is so large, or may be, that several nodes read it faster than one."""
+        """Return True if the table is, or may be, so large that several nodes read it faster than one."""
         rows = self.table_rows.get(scan.table_uuid)
         return rows is None or rows > limits.NEAR_ROWS_MAX
 
     def is_large(self, relation: Relation) -> bool:
-        """Whether it may have more groups than one node should merge for all."""
+        """Return True if the relation is known to have so many rows that one node should not merge all their groups."""
         rows = self.rows(relation)
         return rows is not None and rows > limits.GATHERED_ROWS_MAX
 
@@ -137,5 +139,5 @@ class Estimates:
         return total
 
 
-#: Of nothing.
+#: Estimates without any known table size.
 UNKNOWN: Final = Estimates()

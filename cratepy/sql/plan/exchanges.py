@@ -1,7 +1,7 @@
-"""Exchanges carry what is read: columns that no later phase names are dropped before the rows are sent.
+"""Removes the columns that no later phase reads from each exchange.
 
-The rules prune columns of the whole tree, but an operator may give more than was asked of it (a scan keeps the columns of its
-filter). Inside a node that costs nothing; between nodes it would be bytes.
+The rules prune the columns of the whole tree, but an operator may return more than was requested (a scan keeps the
+columns of its filter). That is free inside a node, but costs bytes between nodes.
 """
 
 from __future__ import annotations
@@ -17,10 +17,13 @@ from cratepy.sql.plan.walk import map_relations, operators, with_output
 
 
 def narrow_exchanges(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
-    """The same phases, each sending only what its reader reads. The last phase's output stays as it is."""
+    """Return the phases with each one sending only the columns that its receiver reads.
+
+    The final output is unchanged.
+    """
     narrowed = list(phases)
     for at in range(len(phases) - 1, -1, -1):
-        # Readers stand after what they read, so this phase's own output is settled.
+        # Receivers come after their senders, so this phase's own output is already final.
         phase = narrowed[at]
         relation = remove_redundant_projects(prune_columns(phase.relation))
         relation = map_relations(relation, lambda node: _with_keys(node, narrowed))
@@ -35,7 +38,9 @@ def narrow_exchanges(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
 
 
 def _with_keys(relation: Relation, phases: Sequence[Phase]) -> Relation:
-    """An exchange input with the columns it was partitioned by, read or not: the sender needs them."""
+    """If the operator is an exchange input, add back its hash partitioning columns, which the sender needs even if
+    unread.
+    """
     if not isinstance(relation, ExchangeInput):
         return relation
     source = phases[relation.phase]

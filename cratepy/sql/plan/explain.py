@@ -1,4 +1,5 @@
-"""EXPLAIN: the logical plan as a tree in CrateDB's words, then the phases, their nodes and how rows travel.
+"""Renders EXPLAIN output: the logical plan as a tree in CrateDB's notation, then the phases with their nodes and
+exchanges.
 
 ::
 
@@ -9,7 +10,8 @@
         └ Collect[doc.ta | [g] | (a > 1)]
     …
 
-Tree form and operator names after CrateDB's ``PrintContext`` and ``ExplainPlan``; the phases are cratepy's own.
+The tree format and the operator names follow CrateDB's ``PrintContext`` and ``ExplainPlan``. The phases are cratepy's
+own.
 """
 
 from __future__ import annotations
@@ -62,20 +64,22 @@ from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.text import expression_text, expressions_text, items_text, keys_text
 from cratepy.sql.plan.walk import columns_of, expressions_of, nodes, operators
 
-#: What stands behind an operator's brackets, such as its estimated rows; empty for nothing.
+#: A function that returns the text to append to an operator's line, such as its estimated rows. It may be empty.
 Note = Callable[[Relation], str]
 
 
 def no_note(_: Relation) -> str:
+    """Return an empty annotation for any operator."""
     return ""
 
 
 def tree_text(relation: Relation, note: Note = no_note) -> str:
-    """The tree, one line per operator."""
+    """Format an operator tree with one line per operator."""
     return "\n".join(_lines(relation, note))
 
 
 def _lines(relation: Relation, note: Note) -> list[str]:
+    """Format an operator and everything below it as a list of indented lines."""
     below = [_lines(child, note) for child in children(relation)]
     if isinstance(relation, Apply):
         below[1] = _nested("SubPlan", [below[1]])
@@ -83,6 +87,7 @@ def _lines(relation: Relation, note: Note) -> list[str]:
 
 
 def _nested(head: str, below: Sequence[list[str]]) -> list[str]:
+    """Return ``head`` followed by the lines of each child, indented with tree-drawing characters."""
     lines = [head]
     for i, child in enumerate(below):
         is_last = i == len(below) - 1
@@ -92,7 +97,7 @@ def _nested(head: str, below: Sequence[list[str]]) -> list[str]:
 
 
 def operator_text(relation: Relation) -> str:
-    """One operator, without what is below it."""
+    """Format a single operator for EXPLAIN, without its inputs."""
     match relation:
         case Scan() | SystemScan():
             return _scan_text(relation)
@@ -160,7 +165,7 @@ def _scan_text(scan: Scan | SystemScan) -> str:
 
 
 def _condition_text(scan: Scan | SystemScan) -> str:
-    """What every row satisfies: the matches asked of the text index, then the filter."""
+    """Format the condition that every row of a scan satisfies: its required matches, then its filter."""
     texts = [m.name for m in scan.matches if m.is_required] if isinstance(scan, Scan) else []
     if scan.filter is not None:
         texts.append(expression_text(scan.filter))
@@ -198,7 +203,7 @@ def _apply_text(apply: Apply) -> str:
 
 
 def logical_text(plan: QueryPlan, optimized: Optimized, note: Note = no_note) -> str:
-    """The logical plan that the plan carries out."""
+    """Format the logical plan of a query, including its subqueries, for EXPLAIN."""
     match direct_leaf(plan):
         case KeyRead():
             (scan,) = [leaf for leaf in operators(optimized.relation) if isinstance(leaf, Scan)]
@@ -213,7 +218,7 @@ def logical_text(plan: QueryPlan, optimized: Optimized, note: Note = no_note) ->
 
 
 def _key_read_lines(relation: Relation, condition: Expression | None) -> list[str]:
-    """The operators over the read, whose line says which keys are read, what is given, and the whole WHERE."""
+    """Format the operators of a read by key. The read's line shows the keys, the output and the whole WHERE clause."""
     match relation:
         case KeyRead():
             return [_key_read_text(relation, _names(relation.columns), condition)]
@@ -232,7 +237,10 @@ def _key_read_text(read: KeyRead, output: str, condition: Expression | None) -> 
 
 
 def phases_text(plan: QueryPlan, state: ClusterState) -> str:
-    """Every phase: its nodes, where its rows go, its tree. Nothing for a plan whose only phase asks for its rows itself."""
+    """Format every phase with its nodes, its exchange and its operators.
+
+    A read by key or a row count gives an empty string.
+    """
     if direct_leaf(plan) is not None:
         return ""
     lines: list[str] = []
@@ -255,7 +263,7 @@ def _phase_lines(phase: Phase, state: ClusterState) -> list[str]:
 
 
 def _partition_lines(phase: Phase, state: ClusterState) -> list[str]:
-    """How many partitions of each partitioned table are read."""
+    """Return a line for each partitioned table of a phase that says how many of its partitions are read."""
     read: dict[str, set[str]] = {leaf.table_uuid: set() for leaf in operators(phase.relation) if _is_partitioned(leaf)}
     for source in phase.shards:
         if source.part_of in read:
@@ -271,6 +279,7 @@ def _is_partitioned(relation: Relation) -> TypeGuard[Scan]:
 
 
 def _output_text(phase: Phase) -> str:
+    """Describe where a phase sends its rows."""
     match phase.output:
         case None:
             return "to the client"
@@ -286,7 +295,10 @@ def _output_text(phase: Phase) -> str:
 
 
 def row_by_row_text(plan: QueryPlan) -> str:
-    """A line that names the functions and casts that have neither SQL of the engine nor a kernel over arrays; empty without any."""
+    """Return a line that names the plan's functions and casts that run row by row in Python, or an empty string.
+
+    These are the ones that have neither engine SQL nor an Arrow kernel.
+    """
     used = (one for phase in plan.phases for operator in operators(phase.relation) for one in expressions_of(operator))
     parts = (part for one in used for part in nodes(one) if isinstance(part, Call | Cast) and columns_of(part))
     names = sorted({name for part in parts if (name := _in_python(part))})
@@ -294,6 +306,7 @@ def row_by_row_text(plan: QueryPlan) -> str:
 
 
 def _in_python(part: Call | Cast) -> str:
+    """Return the name of a call or cast if it is evaluated row by row in Python, otherwise an empty string."""
     if isinstance(part, Call):
         return part.function.removeprefix("op_") if _is_row_by_row(part) else ""
     types = part.argument.type, part.type

@@ -1,8 +1,10 @@
-"""Writes the queries that foreign tables are read by: with their filters, groups, orders and limits, as far as these mean the same there.
+"""Builds the remote SQL of foreign table scans, pushing down filters, aggregations, sorts and limits where that is
+safe.
 
-What may differ stays here: the order of texts, which follows the other side's collation, and the equality of timestamps, which have
-microseconds there. Constants travel as parameters. Columns of another type than the declared one are converted when
-the scan runs (``execution.foreign_types``). This module loads all of sqlglot, so it is imported by the first foreign table.
+Operations whose result could differ stay local: the order of strings, which follows the remote collation, and the
+equality of timestamps, which have microseconds there. Constants are sent as parameters. Columns whose remote type
+differs from the declared one are converted when the scan runs (``execution.foreign_types``). This module loads all of
+sqlglot, so it is imported only once a foreign table exists.
 """
 
 from __future__ import annotations
@@ -47,16 +49,18 @@ _EQUAL: Final = _ORDERED | {"text", "boolean", "uuid"}
 
 
 class _Local(Exception):
-    """The expression has to be computed here."""
+    """Raised when an expression or operator cannot be pushed down and must be evaluated locally."""
 
 
 def pushed_down(relation: Relation) -> Relation:
-    """The relation with the SQL of each foreign scan."""
+    """Return the relation with the remote SQL of each foreign scan filled in, pushing down the operators
+    that allow it.
+    """
     below = _without_projections(relation.child) if isinstance(relation, Limit | Aggregation) else relation
     keys = below.keys if isinstance(below, Sort) and isinstance(relation, Limit) else ()
     scan = _without_projections(children(below)[0]) if keys else below
     if isinstance(scan, ExternalScan) and isinstance(scan.origin, ForeignQuery):
-        with contextlib.suppress(_Local):  # Then the scan alone is pushed down, below.
+        with contextlib.suppress(_Local):  # On failure, the recursion below pushes down only the scan.
             query = _Query(scan, scan.origin)
             if isinstance(relation, Aggregation):
                 return query.grouped(relation)
@@ -67,22 +71,26 @@ def pushed_down(relation: Relation) -> Relation:
 
 
 def _without_projections(relation: Relation) -> Relation:
+    """Return the first operator below any projections that only pass columns through."""
     while isinstance(relation, Project) and all(map(is_passed_on, relation.items)):
         relation = relation.child
     return relation
 
 
 def _with_leaf(relation: Relation, leaf: Relation) -> Relation:
+    """Replace the leaf at the bottom of a chain of single-input operators."""
     below = children(relation)
     return with_children(relation, [_with_leaf(below[0], leaf)]) if below else leaf
 
 
 class _Query:
+    """Builds the remote SELECT for one foreign scan, starting with the filter conditions that can be pushed down."""
+
     def __init__(self, scan: ExternalScan, origin: ForeignQuery) -> None:
         self._scan, self._origin = scan, origin
         self._parameters: list[Expression] = []
         self._kept: list[Expression] = []
-        #: The other side's names of the columns that the query computes with, and of those that it compares by rows.
+        #: The remote names of the columns that the query computes with, and of those that it compares between rows.
         self._compared: set[str] = set()
         self._keys: set[str] = set()
         self._select = exp.select().from_(exp.table_(origin.table, origin.schema, quoted=True))
@@ -96,6 +104,7 @@ class _Query:
                 self._kept.append(condition)
 
     def limit(self, keys: Sequence[SortKey], count: Expression | None) -> None:
+        """Add ORDER BY and LIMIT to the remote query. Raises _NotPushable if that could change the result."""
         if self._kept or count is None:
             raise _Local
         for key in keys:
@@ -107,9 +116,11 @@ class _Query:
         self._select = self._select.limit(self._sql(count))
 
     def rows(self) -> ExternalScan:
+        """Return the scan with a remote query that selects its columns."""
         return self._giving({column: _column(column) for column in self._scan.columns})
 
     def grouped(self, aggregation: Aggregation) -> ExternalScan:
+        """Return a scan whose remote query computes the aggregation. Raises _NotPushable if it cannot."""
         if self._kept or not all(isinstance(key.expression, Column) for key in aggregation.keys):
             raise _Local
         self._select = self._select.group_by(*(self._sql(key.expression, _EQUAL) for key in aggregation.keys))
@@ -122,9 +133,10 @@ class _Query:
         )
 
     def _giving(self, columns: dict[ScanColumn, Any]) -> ExternalScan:
+        """Finish the remote query with this select list, and return the scan that runs it."""
         items = [exp.alias_(value, f"c{column.id}") for column, value in columns.items()] or [exp.true()]
         select = self._select.select(*items)
-        # The other side's columns may be called as ours are.
+        # Qualify the columns, because remote names may clash with our aliases.
         for column in select.find_all(exp.Column):
             column.set("table", exp.to_identifier(self._origin.table, quoted=True))
         named = {column.name for column in select.find_all(exp.Column)}
@@ -139,17 +151,22 @@ class _Query:
         return replace(self._scan, columns=tuple(columns), filter=conjunction(self._kept), origin=origin)
 
     def _note_keys(self, *expressions: Expression) -> None:
+        """Record the columns among these expressions as ones whose values the remote query compares with each other."""
         ids = {expression.id for expression in expressions if isinstance(expression, Column)}
         self._keys.update(column.source for column in self._scan.columns if column.id in ids)
 
     def _sql(self, expression: Expression, kinds: Collection[str] = _EQUAL | TIMESTAMP_KINDS) -> Any:
+        """Translate an expression to a sqlglot node.
+
+        Raises _NotPushable if it is unsupported or not of one of ``kinds``.
+        """
         kind = expression.type.kind
         if kind not in kinds or is_volatile(expression) or len(self._parameters) >= limits.FOREIGN_PARAMETERS_MAX:
             raise _Local
         if is_constant(expression):
             self._parameters.append(expression)
             parameter = exp.Parameter(this=exp.Literal.number(len(self._parameters)))
-            # Our name of the type, which both PostgreSQL and CrateDB know. sqlglot would write DECIMAL for numeric.
+            # Use our type name, which both PostgreSQL and CrateDB know. sqlglot would write DECIMAL for numeric.
             return exp.Cast(this=parameter, to=exp.DataType(this=exp.DataType.Type.USERDEFINED, kind=kind))
         match expression:
             case Column():
@@ -194,18 +211,22 @@ class _Query:
         raise _Local
 
     def _comparison(self, name: str, left: Expression, right: Expression) -> Any:
+        """Translate a comparison, adjusting timestamp bounds for the remote side's higher precision."""
         if not left.type.is_timestamp:
             return _COMPARISONS[name](
                 this=self._sql(left, _EQUAL if name in ("op_=", "op_<>") else _ORDERED), expression=self._sql(right)
             )
         if not is_constant(right) or name in ("op_=", "op_<>"):
             raise _Local
-        # Whatever lies within a millisecond is that millisecond here.
+        # Every remote instant within a millisecond is read as that millisecond.
         bound = right if name in ("op_<", "op_>=") else Call("op_+", (right, Literal([0, 0, 1], INTERVAL)), right.type)
         return (exp.LT if name in ("op_<", "op_<=") else exp.GTE)(this=self._sql(left), expression=self._sql(bound))
 
 
 def _column(column: ScanColumn) -> Any:
-    """Any type of the other side can be read as text."""
+    """Return the sqlglot reference to a remote column.
+
+    Text and user-defined types are cast to text, which any type allows.
+    """
     plain = exp.column(column.source, quoted=True)
     return exp.cast(plain, "text") if column.type.kind == "text" or column.type.named else plain

@@ -1,9 +1,9 @@
-"""Fragments: pieces of a plan with the nodes they run on, and the exchanges between them.
+"""Defines plan fragments, with the nodes that they run on, and builds the exchanges between them.
 
-A fragment is a relation that runs on every one of its nodes over what is there; together they give its rows. Growing one by
-an operator that works row by row costs nothing; an operator that needs rows of other nodes cuts it: the fragment becomes a
-phase, and an ExchangeInput stands for its rows in the next one. When a phase is closed its relation names the phases it
-reads, so only then do those learn where their rows go.
+A fragment is a relation that runs on each of its nodes over the local data; its rows are the union of their results.
+Adding a row-by-row operator to it is free. An operator that needs rows from other nodes ends it: the fragment becomes a
+phase, and an ExchangeInput represents its rows in the next fragment. A sending phase learns its destination only when
+the phase that reads it is closed.
 """
 
 from __future__ import annotations
@@ -24,49 +24,57 @@ from cratepy.records import dataclass
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.walk import operators
 
-#: Sets of columns with equal values: rows that agree on one column of each set are on one node.
+#: One set of equivalent columns per partitioning key. Rows that agree on one column of each set are on the same node.
 Partitioning = tuple[frozenset[int], ...]
 
-#: Kinds that have no hash. Nor are rows partitioned by anything with floats, whose equal values may differ in bits.
+#: Kinds that have no hash. Types that contain floats are not partitioned either: equal values may differ in their bits.
 _UNHASHABLE_KINDS: Final = frozenset({"array", "oidvector"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fragment:
-    """``nodes`` are sorted; none means that the relation gives the same rows wherever it runs, so it may run anywhere."""
+    """A part of a plan under construction, with the nodes that run it and the way its rows are partitioned.
+
+    ``nodes`` are sorted. If there are none, the relation returns the same rows on any node and may run anywhere.
+    """
 
     relation: Relation
     nodes: tuple[str, ...]
     shards: tuple[ShardSource, ...] = ()
     partitioning: Partitioning | None = None
-    #: Every row comes from one stored row: on a node without shards of the table it gives nothing.
+    #: True if each row derives from one stored row, so the fragment returns nothing on a node without shards of the
+    #: table.
     is_row_local: bool = False
 
     @property
     def is_anywhere(self) -> bool:
+        """True if the fragment is not tied to any node and returns the same rows wherever it runs."""
         return not self.nodes
 
     @property
     def is_together(self) -> bool:
-        """Whether all its rows are in one place."""
+        """True if all of the fragment's rows are on one node."""
         return len(self.nodes) <= 1
 
 
 @dataclass(slots=True)
 class Workshop:
-    """What is needed to cut fragments, and the phases closed so far; one per query."""
+    """Turns the fragments of one query into phases and exchanges, and holds the phases that are closed so far."""
 
     state: ClusterState
     handler_id: str
     estimates: Estimates
     new_id: Callable[[], int]
-    #: No replica is read.
+    #: If True, no replica is read.
     primaries_only: bool = False
     phases: list[Phase] = field(default_factory=list)
     _outputs: dict[int, Gather | HashPartition | Broadcast] = field(default_factory=dict)
 
     def close(self, fragment: Fragment, output: Output | None) -> Phase:
-        """Make the fragment a phase. The output's own phase number is filled in when its reader is closed."""
+        """Turn the fragment into a phase, and make the phases that it reads send their rows to it.
+
+        The destination of ``output`` is filled in later, when its receiver is closed.
+        """
         phase = Phase(
             id=len(self.phases),
             nodes=fragment.nodes or (self.handler_id,),
@@ -84,11 +92,12 @@ class Workshop:
         return phase
 
     def _sent(self, fragment: Fragment, output: Output) -> ExchangeInput:
+        """Close the fragment as a phase with this output, and return the operator that receives its rows."""
         phase = self.close(fragment, output)
         return ExchangeInput(phase.id, output_columns(fragment.relation))
 
     def at_handler(self, fragment: Fragment) -> Fragment:
-        """All rows on the handler."""
+        """Return a fragment with all rows on the handler node, adding a gather exchange only if they are elsewhere."""
         if fragment.is_anywhere:
             return replace(fragment, nodes=(self.handler_id,))
         if fragment.nodes == (self.handler_id,):
@@ -96,34 +105,45 @@ class Workshop:
         return self.gathered(fragment)
 
     def gathered(self, fragment: Fragment) -> Fragment:
-        """Send all rows to the handler through an exchange, even if they are there: the fragment then runs exactly once."""
+        """Send all rows to the handler node through an exchange, even if they are already there, so the fragment runs
+        only once.
+        """
         return Fragment(relation=self._sent(fragment, Gather(_LATER)), nodes=(self.handler_id,))
 
     def together(self, fragment: Fragment) -> Fragment:
-        """All rows in one place: where they are if that is one node already, else the handler."""
+        """Return a fragment with all rows on one node: the current one if there is only one, otherwise the handler
+        node.
+        """
         return fragment if fragment.is_together else self.at_handler(fragment)
 
     def partitioned(self, fragment: Fragment, keys: Sequence[int], nodes: tuple[str, ...]) -> Fragment:
-        """Rows with equal keys on one of the nodes."""
+        """Add an exchange that hash-partitions the rows by the columns ``keys`` over ``nodes``, and return the
+        receiving fragment.
+        """
         sent = self._sent(fragment, HashPartition(_LATER, tuple(keys)))
         return Fragment(relation=sent, nodes=nodes, partitioning=tuple(frozenset({key}) for key in keys))
 
     def broadcast(self, fragment: Fragment) -> ExchangeInput:
-        """All rows on every node of the fragment that reads the exchange."""
+        """Add an exchange that sends all rows to every node of the receiving fragment, and return its
+        input operator.
+        """
         return self._sent(fragment, Broadcast(_LATER))
 
 
-#: The reading phase is not closed yet.
+#: The placeholder for the id of a receiving phase that is not closed yet.
 _LATER: Final = -1
 
 
 def grown(fragment: Fragment, relation: Relation) -> Fragment:
-    """The fragment with row-by-row operators put on top: same nodes, partitioned by what is left of its keys."""
+    """Return the fragment with ``relation``, its old relation plus operators that run in place, as its new root.
+
+    The nodes stay the same, and the partitioning is kept if its key columns survive.
+    """
     return replace(fragment, relation=relation, partitioning=_carried(fragment.partitioning, relation))
 
 
 def _carried(partitioning: Partitioning | None, relation: Relation) -> Partitioning | None:
-    """The partitioning in the columns of the relation; None if one of its keys is not given any more."""
+    """Express a partitioning in the relation's output columns. Return None if the relation drops one of its keys."""
     if partitioning is None:
         return None
     given = {column.id: {column.id} for column in output_columns(relation)}
@@ -137,18 +157,18 @@ def _carried(partitioning: Partitioning | None, relation: Relation) -> Partition
 
 
 def merged_shards(fragments: Sequence[Fragment]) -> tuple[ShardSource, ...]:
-    """The shards that any of the fragments reads, each source once, in a fixed order."""
+    """Return the shards that any of the fragments reads, without duplicates and in a fixed order."""
     found = {source for fragment in fragments for source in fragment.shards}
     return tuple(sorted(found, key=lambda source: (source.node_id, source.table_uuid)))
 
 
 def is_partitionable(data_type: DataType) -> bool:
-    """Whether equal values of the type surely have equal hashes."""
+    """Return True if equal values of the type always have equal hashes, so that rows can be hash-partitioned by it."""
     return data_type.kind not in _UNHASHABLE_KINDS and not may_hold_floats(data_type)
 
 
 def computed(fragment: Fragment, items: Sequence[Item]) -> Fragment:
-    """The fragment giving these columns in addition."""
+    """Return the fragment with a projection on top that appends these computed columns."""
     if not items:
         return fragment
     passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(fragment.relation))

@@ -1,11 +1,12 @@
-"""Where a join runs.
+"""Decides where a join runs. The first strategy that applies is used:
+- in place, if both sides are on the same node or already partitioned by the join keys;
+- at one side, if the other can be computed anywhere;
+- by broadcasting a small side to the nodes of the other;
+- by hash-partitioning both sides on the equality keys;
+- without an equality, by broadcasting if the join kind allows it, and otherwise by gathering both sides.
 
-In order: where both sides are already together or partitioned by the join's keys; a side that can be made anywhere goes to
-the other; a small side is broadcast to the nodes of the other; equal keys are partitioned to the same nodes; what has no
-equality is broadcast if that is right for the kind of join, else both sides are gathered.
-
-A side may be given to every node only if the join never gives its unmatched rows (each node would give them): the right one
-of inner, left, semi, anti; the left one of inner and right.
+A side may be replicated to every node only if the join never returns its unmatched rows, since each node would return
+them. That holds for the right side of inner, left, semi and anti joins, and the left side of inner and right joins.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from cratepy.sql.plan.walk import columns_of, output_ids
 
 REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
 REPLICABLE_LEFT: Final = frozenset({"inner", "cross", "right"})
-#: Kinds of join whose left (right) columns are never NULL for want of a match.
+#: The join kinds whose left (right) columns are never NULL-extended.
 _LEFT_STAYS: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
 _RIGHT_STAYS: Final = frozenset({"inner", "cross", "right"})
 
@@ -29,11 +30,11 @@ KeyPair = tuple[Expression, Expression]
 
 
 def distribute_join(join: Join, left: Fragment, right: Fragment, shop: Workshop) -> Fragment:
-    """The join of two fragments as a fragment."""
+    """Return the fragment that joins two fragments, adding exchanges where they are needed."""
     in_place = _in_place(join, left, right)
     if in_place is not None:
         return in_place
-    # A side that could run anywhere but may not be given to every node is given to one.
+    # A side that could run anywhere but must not be replicated runs on the handler node.
     left, right = (shop.at_handler(side) if side.is_anywhere else side for side in (left, right))
     pairs = equal_pairs(join)
     small = _small_side(join, shop)
@@ -51,7 +52,7 @@ def distribute_join(join: Join, left: Fragment, right: Fragment, shop: Workshop)
 
 
 def _in_place(join: Join, left: Fragment, right: Fragment) -> Fragment | None:
-    """The join without moving a row, if it can be."""
+    """Return the join as a fragment if it can run without moving any rows, otherwise None."""
     if left.is_anywhere and right.is_anywhere:
         return Fragment(relation=_over(join, left, right), nodes=())
     if right.is_anywhere and (join.kind in REPLICABLE_RIGHT or left.is_together):
@@ -68,19 +69,22 @@ def _in_place(join: Join, left: Fragment, right: Fragment) -> Fragment | None:
 
 
 def _everywhere(fragment: Fragment, shop: Workshop) -> Fragment:
+    """Broadcast a fragment's rows, and return a fragment that receives them on any node."""
     return Fragment(relation=shop.broadcast(fragment), nodes=())
 
 
 def _over(join: Join, left: Fragment, right: Fragment) -> Join:
+    """Return the join with the relations of the two fragments as its inputs."""
     return msgspec.structs.replace(join, left=left.relation, right=right.relation)
 
 
 def _together(join: Join, left: Fragment, right: Fragment) -> Fragment:
+    """Join two fragments that are on the same single node."""
     return Fragment(relation=_over(join, left, right), nodes=left.nodes, shards=merged_shards([left, right]))
 
 
 def _beside(join: Join, left: Fragment, right: Fragment) -> Fragment:
-    """One side stays where it is; the other, whose fragment has no nodes, is wherever that is."""
+    """Join on the nodes of one side. The other side has no nodes of its own and is available on all of them."""
     assert left.is_anywhere != right.is_anywhere
     stays = right if left.is_anywhere else left
     return Fragment(
@@ -92,7 +96,9 @@ def _beside(join: Join, left: Fragment, right: Fragment) -> Fragment:
 
 
 def _small_side(join: Join, shop: Workshop) -> str | None:
-    """The side to give to every node: the smaller one of those that are small enough and may be."""
+    """Choose the side to broadcast, ``left`` or ``right``: the smaller of those that are small and may be replicated,
+    or None.
+    """
     sides = {
         "right": (join.kind in REPLICABLE_RIGHT, join.right),
         "left": (join.kind in REPLICABLE_LEFT, join.left),
@@ -109,7 +115,7 @@ def _small_side(join: Join, shop: Workshop) -> str | None:
 
 
 def equal_pairs(join: Join) -> list[KeyPair]:
-    """The equalities of the condition between an expression of the left and one of the right, of one hashable type."""
+    """Return the (left, right) expression pairs of a join condition's equalities that can serve as hash keys."""
     left_ids, right_ids = output_ids(join.left), output_ids(join.right)
     found: list[KeyPair] = []
     for predicate in conjuncts(join.condition):
@@ -120,7 +126,7 @@ def equal_pairs(join: Join) -> list[KeyPair]:
             one, other = other, one
         if not (_is_of(one, left_ids) and _is_of(other, right_ids)):
             continue
-        # Decimals of different scale are equal with different bits.
+        # Equal decimals of different scale have different bits.
         same = one.type == other.type or (one.type.kind == other.type.kind and one.type.kind != "numeric")
         if same and is_partitionable(one.type):
             found.append((one, other))
@@ -128,11 +134,13 @@ def equal_pairs(join: Join) -> list[KeyPair]:
 
 
 def _is_of(expression: Expression, ids: frozenset[int]) -> bool:
+    """Return True if the expression refers to at least one column, and only to columns in ``ids``."""
     named = columns_of(expression)
     return bool(named) and named <= ids
 
 
 def _partitioned(join: Join, left: Fragment, right: Fragment, pairs: list[KeyPair], shop: Workshop) -> Fragment:
+    """Join by hash-partitioning on the key pairs. A side that is already partitioned suitably is not moved."""
     nodes = tuple(sorted({*left.nodes, *right.nodes}))
     left_order = _pair_order(left.partitioning, [one for one, _ in pairs])
     right_order = _pair_order(right.partitioning, [other for _, other in pairs])
@@ -148,7 +156,7 @@ def _partitioned(join: Join, left: Fragment, right: Fragment, pairs: list[KeyPai
 
 
 def _by_keys(fragment: Fragment, keys: list[Expression], nodes: tuple[str, ...], shop: Workshop) -> Fragment:
-    """The fragment partitioned by the values of expressions, computing those that are no columns yet."""
+    """Hash-partition a fragment over ``nodes`` by the key expressions, first computing those that are not columns."""
     ids: list[int] = []
     items: list[Item] = []
     for key in keys:
@@ -161,7 +169,7 @@ def _by_keys(fragment: Fragment, keys: list[Expression], nodes: tuple[str, ...],
 
 
 def _pair_order(partitioning: Partitioning | None, keys: list[Expression]) -> list[int] | None:
-    """Which pair each partitioning key is, in the partitioning's order; None if one is in no pair."""
+    """Return, for each partitioning key, the index of the join key that it equals. Return None if one equals none."""
     if partitioning is None:
         return None
     order: list[int] = []
@@ -174,12 +182,13 @@ def _pair_order(partitioning: Partitioning | None, keys: list[Expression]) -> li
 
 
 def _is_copartitioned(left: Partitioning | None, right: Partitioning | None, pairs: list[KeyPair]) -> bool:
+    """Return True if both sides are partitioned by the same join key pairs, in the same order."""
     left_order = _pair_order(left, [one for one, _ in pairs])
     return left_order is not None and left_order == _pair_order(right, [other for _, other in pairs])
 
 
 def _matched(join: Join, left: Fragment, right: Fragment) -> Fragment:
-    """Both sides partitioned alike: every node joins its part."""
+    """Join two fragments that are partitioned in the same way, so that each node joins its own rows."""
     assert left.nodes == right.nodes
     assert left.partitioning is not None
     assert right.partitioning is not None
@@ -195,6 +204,6 @@ def _matched(join: Join, left: Fragment, right: Fragment) -> Fragment:
         relation=_over(join, left, right),
         nodes=left.nodes,
         shards=merged_shards([left, right]),
-        # Unmatched rows of both sides have no common key.
+        # In a full join, the unmatched rows of the two sides share no key column.
         partitioning=tuple(keys) if all(keys) else None,
     )

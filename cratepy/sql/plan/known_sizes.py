@@ -1,4 +1,4 @@
-"""Tells each join what is known of its sides, and each GROUP BY of its groups, before exchanges hide where their rows come from."""
+"""Attaches size hints to joins and aggregations, before exchanges hide where their inputs come from."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ from cratepy.sql.plan.joining import equal_pairs
 from cratepy.sql.plan.likely_rows import likely_rows
 from cratepy.sql.plan.walk import map_relations, output_ids
 
-#: By the id of a join that was seen: the join, the columns of its left side, and those that its condition equates.
+#: A cache by ``id(join)``: the join, the columns of its left side, and the columns that its condition equates.
 _JoinColumns = dict[int, tuple[Join, frozenset[int], set[int]]]
 
 
 def with_known_sizes(relation: Relation, estimates: Estimates) -> Relation:
+    """Return the relation with estimated row counts on each join and GROUP BY, and ``follows_key`` on each join."""
     joins: _JoinColumns = {}
 
     def change(operator: Relation) -> Relation:
@@ -34,11 +35,15 @@ def with_known_sizes(relation: Relation, estimates: Estimates) -> Relation:
 
 
 def _equated(join: Join) -> set[int]:
+    """Return the ids of the columns, of both sides, that are equi-join keys of the join."""
     return {key.id for pair in equal_pairs(join) for key in pair if isinstance(key, Column)}
 
 
 def _is_unique(relation: Relation, ids: set[int], estimates: Estimates, joins: _JoinColumns) -> bool:
-    """Whether no two rows have the same values in these columns. That is sure, not a guess."""
+    """Return True if no two rows of the relation can have the same values in these columns.
+
+    This is a proof, not an estimate.
+    """
     match relation:
         case Scan():
             return estimates.has_key(relation, ids)

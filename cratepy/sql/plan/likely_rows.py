@@ -1,8 +1,8 @@
-"""How many rows are likely, for the order of joins.
+"""Estimates cardinalities and selectivities, mainly for join ordering.
 
-:class:`cratepy.sql.plan.estimates.Estimates` gives bounds, which filters do not lower. Here each condition leaves a share of
-the rows: values are taken to be evenly spread and columns to be independent (Selinger and others, 1979); without statistics it is a usual share.
-A wrong guess costs time, never a row.
+:class:`cratepy.sql.plan.estimates.Estimates` gives upper estimates that ignore filters. Here each predicate has a
+selectivity. Values are assumed to be uniformly distributed and columns to be independent (Selinger and others, 1979);
+without statistics a default selectivity is used. A wrong estimate costs time but never changes a result.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.joining import equal_pairs
 from cratepy.sql.plan.walk import columns_of
 
-#: Share of the rows that have a certain value in a column that is no key.
+#: The default selectivity of an equality on a column that is not a key.
 SHARE_OF_VALUE: Final = 0.1
-#: Share of the rows, or of the pairs of rows, that pass a condition of another kind.
+#: The default selectivity of any other filter or join predicate.
 SHARE_OF_CONDITION: Final = 0.3
-#: Bounds are of a sample, and plans are kept while rows come: no range is taken to be empty.
+#: Min/max come from a sample and cached plans outlive new rows, so no range is assumed to be empty.
 _SHARE_OF_RANGE_MIN: Final = 0.001
 _SMALL_GROUP_ROWS: Final = 4
 
 
 def likely_rows(relation: Relation, estimates: Estimates) -> float | None:
-    """Rows after the filters, at least one; None if nothing is known of the tables."""
+    """Estimate the relation's rows after filters, at least 1. Return None if the table sizes are unknown."""
     match relation:
         case Scan(filter=condition):
             rows = estimates.rows(relation)
@@ -61,7 +61,10 @@ def likely_rows(relation: Relation, estimates: Estimates) -> float | None:
 
 
 def has_small_groups(aggregation: Aggregation, estimates: Estimates) -> bool:
-    """Whether one key alone has nearly as many values as there are rows. Several together say nothing: they may depend on each other."""
+    """Return True if one group key alone has nearly as many distinct values as there are rows.
+
+    Combinations of keys are not considered, because they may be correlated.
+    """
     columns = (key.expression for key in aggregation.keys if isinstance(key.expression, Column))
     values = max((_different(column, aggregation.child, estimates) or 0 for column in columns), default=0)
     rows = estimates.rows(aggregation.child)
@@ -69,6 +72,7 @@ def has_small_groups(aggregation: Aggregation, estimates: Estimates) -> bool:
 
 
 def _joined(join: Join, estimates: Estimates) -> float | None:
+    """Estimate the rows of a join from the cardinalities of its inputs and the selectivity of its condition."""
     left, right = likely_rows(join.left, estimates), likely_rows(join.right, estimates)
     if left is None or right is None:
         return None
@@ -87,25 +91,31 @@ def _joined(join: Join, estimates: Estimates) -> float | None:
 
 
 def share_of_all(shares: Sequence[float], sides: Sequence[Relation], estimates: Estimates) -> float:
-    """Of several equalities between two relations: mostly they are the parts of one key, which has no more values than rows."""
+    """Combine the selectivities of several equalities between two relations.
+
+    They usually form one composite key, which cannot have more distinct values than there are rows.
+    """
     if len(shares) < 2:
         return math.prod(shares)
     return min(*shares, max(math.prod(shares), 1 / min(estimates.rows(side) or 1 for side in sides)))
 
 
 def share_of_equal(sides: Sequence[tuple[Expression, Relation]], estimates: Estimates) -> float:
-    """The share of the pairs of rows of two relations in which an expression of one equals one of the other."""
+    """Estimate the fraction of row pairs of two relations in which an expression of one equals an expression of the
+    other.
+    """
     keys = [values for side in sides if (values := _different(*side, estimates)) is not None]
     if keys:
         return 1 / max(keys)
-    # Most joins follow a key all the same. That of the smaller side gives more matches, which is the safer guess.
+    # Most joins follow a key anyway. Assuming the smaller side's key gives more matches, which is the safer estimate.
     rows = [count for _, relation in sides if (count := estimates.rows(relation)) is not None]
     return SHARE_OF_VALUE if len(rows) < len(sides) else 1 / max(1, min(rows))
 
 
 def _share(condition: Expression | None, relation: Relation, estimates: Estimates) -> float:
+    """Estimate the fraction of the relation's rows that satisfy a condition."""
     share = 1.0
-    # Two bounds of one column are not independent: each takes away its own end.
+    # Two bounds on one column are not independent: each removes its own end of the range.
     within: dict[frozenset[int], float] = {}
     for part in conjuncts(condition):
         outside = _share_outside(part, relation, estimates)
@@ -117,7 +127,7 @@ def _share(condition: Expression | None, relation: Relation, estimates: Estimate
 
 
 def _share_outside(condition: Expression, relation: Relation, estimates: Estimates) -> float | None:
-    """The share of the rows that a comparison with a number or a time rules out."""
+    """Estimate the fraction of rows that a range comparison with a number or time rejects, or None without min/max."""
     match condition:
         case Call("op_<" | "op_<=" | "op_>" | "op_>=" as operator, (operand, Literal(int() | float() as value))):
             origin = _origin(operand, relation)
@@ -130,6 +140,7 @@ def _share_outside(condition: Expression, relation: Relation, estimates: Estimat
 
 
 def _share_of_one(condition: Expression, relation: Relation, estimates: Estimates) -> float:
+    """Estimate the selectivity of a single conjunct from its operator."""
     match condition:
         case Call(function="op_or"):
             return min(1.0, sum(_share(part, relation, estimates) for part in disjuncts(condition)))
@@ -148,12 +159,13 @@ def _share_of_one(condition: Expression, relation: Relation, estimates: Estimate
 
 
 def _share_of_value(operand: Expression, relation: Relation, estimates: Estimates) -> float:
+    """Estimate the fraction of rows in which the operand equals one given value."""
     different = _different(operand, relation, estimates)
     return SHARE_OF_VALUE if different is None else 1 / different
 
 
 def _different(expression: Expression, relation: Relation, estimates: Estimates) -> float | None:
-    """How many values a column has before any filter; None if nothing is known."""
+    """Estimate the distinct values of a column before any filter. Return None if that is unknown."""
     origin = _origin(expression, relation)
     rows = None if origin is None else estimates.rows(origin[0])
     if origin is None or rows is None:
@@ -169,7 +181,7 @@ def _statistics(scan: Scan, column: ScanColumn, estimates: Estimates) -> ColumnS
 
 
 def _origin(expression: Expression, relation: Relation) -> tuple[Scan, ScanColumn] | None:
-    """The column of a table that the expression passes on."""
+    """Trace an expression back through casts and operators to the scan and table column that it comes from, or None."""
     while isinstance(expression, Cast):
         expression = expression.argument
     if not isinstance(expression, Column):

@@ -1,7 +1,8 @@
 """Plans the materialized WITH queries that a query reads, as subplans that run before it.
 
-Each subplan gives only the columns that the optimized readers still need. It names them by their index among all columns
-of the WITH query, which is the ``source`` by which a :class:`~cratepy.model.relations.MaterializedScan` finds them.
+Each subplan returns only the columns that its optimized readers still need. It names each by its index among all
+columns of the WITH query, which is the ``source`` by which a :class:`~cratepy.model.relations.MaterializedScan` finds
+it.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ def plan_materialized(
     *,
     is_step: bool,
 ) -> tuple[SubPlan, ...]:
-    """Return the subplans for a query, each after those that it reads.
+    """Return the subplans of the materialized WITH queries that ``reader`` needs, each after those that it reads.
 
-    ``is_step`` says that later steps of the statement read the same rows. All columns are kept then, and the WITH query
-    runs even if this step turns out not to need it, because the step may change the tables that it reads.
+    ``is_step`` means that later steps of the statement read the same rows. All columns are then kept, and the WITH
+    query runs even if this step does not need it, because the step may change the tables that it reads.
     """
     needed: dict[int, set[str]] = {}
 
@@ -45,15 +46,20 @@ def plan_materialized(
 
 
 def _relations(plan: QueryPlan) -> list[Relation]:
+    """Return the root operator of every phase of a plan and of its subplans."""
     return [phase.relation for one in (plan, *(subplan.plan for subplan in plan.subplans)) for phase in one.phases]
 
 
 def _scans(relations: Iterable[Relation]) -> list[MaterializedScan]:
+    """Return all MaterializedScan operators in these trees."""
     return [node for relation in relations for node in operators(relation) if isinstance(node, MaterializedScan)]
 
 
 def _with_columns(relation: Relation, sources: set[str]) -> Relation:
-    """Project the columns with these indexes; at least one, because a batch without columns loses its row count."""
+    """Project the columns whose indexes are in ``sources``.
+
+    One is always kept: a batch without columns loses its row count.
+    """
     columns = output_columns(relation)
     first_id = max(all_ids(relation)) + 1
     indexes = [index for index in range(len(columns)) if str(index) in sources] or [0]

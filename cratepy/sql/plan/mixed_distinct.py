@@ -1,11 +1,13 @@
-"""A DISTINCT aggregate beside plain ones, over many rows, as two aggregations: those can be spread over nodes, and can spill.
+"""Splits a large aggregation that mixes DISTINCT and ordinary aggregates into two, which can be distributed and can
+spill.
 
 ::
 
-    Aggregation [k] [count(DISTINCT x), sum(y)]   →   Aggregation [k] [count(x'), sum(part)]
-                                                      └ Aggregation [k, x' = x] [part = sum(y)]
+    Aggregation [k] [count(DISTINCT x), sum(y)]   →   Aggregation [k] [count(x'), sum(partial)]
+                                                      └ Aggregation [k, x' = x] [partial = sum(y)]
 
-Without plain ones :mod:`cratepy.sql.plan.rules.aggregates` has done it already. Several DISTINCT arguments stay as they are.
+:mod:`cratepy.sql.plan.rules.aggregates` has already handled aggregations without ordinary aggregates. Those with
+several different DISTINCT arguments are left unchanged.
 """
 
 from __future__ import annotations
@@ -24,7 +26,11 @@ from cratepy.sql.plan.walk import map_relations, passed_on
 def split_mixed_distinct(
     relation: Relation, estimates: Estimates, new_id: Callable[[], int], *, is_alone: bool
 ) -> Relation:
-    """``is_alone``: there is one node. In its memory the engine's own DISTINCT is faster, so only large inputs are split."""
+    """Split each aggregation that mixes DISTINCT and ordinary aggregates into two aggregations, unless its input is
+    small.
+
+    On a single node (``is_single_node``) the engine's in-memory DISTINCT is faster, so only large inputs are split.
+    """
 
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Aggregation) or estimates.is_small(operator.child):
@@ -35,6 +41,10 @@ def split_mixed_distinct(
 
 
 def _split(step: Aggregation, new_id: Callable[[], int]) -> Relation | None:
+    """Rewrite one aggregation to group by its DISTINCT argument first.
+
+    Return None if its aggregates do not allow that.
+    """
     distinct = [
         (item, one) for item in step.aggregates if isinstance(one := item.expression, Aggregate) and one.is_distinct
     ]

@@ -1,12 +1,12 @@
-"""The logical optimizer: rules applied until nothing changes.
+"""The logical optimizer, which applies rewrite rules until nothing changes.
 
-A rule is a pure function from a relation to one that gives the same rows in the same output columns; that the columns are
-the same is asserted after each. The rules run in the order of :data:`RULES`, all of them again while one of them changes
-something, at most ``OPTIMIZER_PASSES_MAX`` times: what is left undone then is slower, not wrong. Every change is recorded
-for EXPLAIN VERBOSE.
+A rule is a pure function from a relation to one with the same rows and output columns; the columns are asserted after
+each rule. The rules run in the order of :data:`RULES` and are repeated while any of them changes something, at most
+``OPTIMIZER_PASSES_MAX`` times. Stopping early makes a plan slower, not wrong. Every change is recorded for EXPLAIN
+VERBOSE, under the name of the rule's function.
 
-Before the rules, constants are folded and subqueries are taken apart, both once: the first needs the functions' code, the
-second makes several relations out of one.
+Constant folding and subquery rewriting run once, before the rules: the first needs the functions' implementations, and
+the second turns one relation into several.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ RULES: Final[tuple[Rule, ...]] = (
     simplify_booleans,
     count_rows,
     group_distinct_unions,
-    # Projections first out of the way: filters, limits and aggregations then meet what they can go into.
+    # Merge projections first, so that filters, limits and aggregations are next to the operators they can move into.
     merge_projects,
     order_aggregated_rows,
     push_filters_down,
-    # After the filters, so that they stand right above the joins they concern.
+    # After filter pushdown, so that the filters are directly above the joins that they affect.
     narrow_outer_joins,
     order_joins,
     drop_constant_filters,
@@ -58,17 +58,17 @@ RULES: Final[tuple[Rule, ...]] = (
     drop_dependent_keys,
     split_distinct_aggregates,
     share_sums,
-    # Before the limits: a top-n is recognised by its sort right below the limit.
+    # Before the limits, because a top-k is recognized by a sort directly below the limit.
     push_sorts_down,
     push_limits_down,
     take_best_matches,
-    # After the filters have gone down, before the columns that they made needless go.
+    # After filter pushdown, and before pruning removes the object columns that this makes unnecessary.
     take_leaves,
     prune_columns,
     remove_redundant_projects,
 )
 
-#: Rules that are the entrance of an access path.
+#: The rules that are the entry point of an access path, and are skipped if it is closed.
 _PATHS: Final[dict[Rule, AccessPath]] = {
     require_matches: AccessPath.TEXT_INDEX,
     take_best_matches: AccessPath.TOP_K,
@@ -78,7 +78,7 @@ _PATHS: Final[dict[Rule, AccessPath]] = {
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The tree after a rule changed it."""
+    """The name of a rule and the tree after it made a change."""
 
     rule: str
     relation: Relation
@@ -86,7 +86,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class OptimizedSubquery:
-    """As :class:`cratepy.sql.plan.subqueries.Subquery`, optimized."""
+    """A :class:`cratepy.sql.plan.subqueries.Subquery` after optimization."""
 
     slot: int
     kind: str
@@ -95,7 +95,7 @@ class OptimizedSubquery:
 
 @dataclass(frozen=True, slots=True)
 class Optimized:
-    """The tree, the subqueries that run before it (in order), and how the tree became what it is."""
+    """An optimized tree, the subqueries that run before it (in order), and the rewrites that produced it."""
 
     relation: Relation
     subqueries: tuple[OptimizedSubquery, ...]
@@ -105,7 +105,10 @@ class Optimized:
 def optimize(
     relation: Relation, fold: Fold, settings: Mapping[str, SettingValue] = {}, estimates: Estimates = UNKNOWN
 ) -> Optimized:
-    """The relation as it should be distributed. Raises the CrateError of a constant that cannot be computed."""
+    """Fold constants, rewrite subqueries and apply the rules, to prepare a relation for distribution.
+
+    Raises the CrateError of a constant expression that cannot be evaluated.
+    """
     by_size = update_wrapper(partial(order_joins, estimates=estimates), order_joins)
     open_rules = [rule for rule in RULES if rule not in _PATHS or is_open(_PATHS[rule], settings)]
     rules = tuple([by_size if rule is order_joins else rule for rule in open_rules])
@@ -121,7 +124,7 @@ def optimize(
 
 
 def apply_rules(relation: Relation, steps: list[Step], rules: Sequence[Rule] = RULES) -> Relation:
-    """The rules in turn until none changes the tree any more; every change is appended to ``steps``."""
+    """Apply the rules in turn until none changes the tree, and append each change to ``steps``."""
     unchanged_by = 0
     for rule in itertools.islice(itertools.cycle(rules), limits.OPTIMIZER_PASSES_MAX * len(rules)):
         before = relation
@@ -133,6 +136,7 @@ def apply_rules(relation: Relation, steps: list[Step], rules: Sequence[Rule] = R
 
 
 def _stepped(before: Relation, after: Relation, rule: str, steps: list[Step]) -> Relation:
+    """Return the result of a rule and record it in ``steps``, or return ``before`` itself if nothing changed."""
     if after is before or after == before:
         return before
     assert output_columns(after) == output_columns(before), f"{rule} changed the output columns"

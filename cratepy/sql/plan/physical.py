@@ -1,19 +1,19 @@
-"""The physical planner: an optimized relation cut into phases on nodes.
+"""The physical planner, which cuts an optimized relation into the phases of a :class:`QueryPlan` and assigns them to
+nodes.
 
-In: a relation, the cluster state's routing, the handler, row estimates. Out: a :class:`QueryPlan`. Rows are moved only where
-an operator needs rows of other nodes together:
+Rows are moved only where an operator needs rows from several nodes:
+- Scans run on the nodes that hold the shards, system tables on the handler node or on every node, and reads by key on
+  the handler node.
+- Filters, projections and set-returning functions run where their input is.
+- Aggregations and joins are placed by ``aggregations.py``, ``eager_aggregation.py`` and ``joins.py``.
+- ``ORDER BY … LIMIT n`` and ``LIMIT n`` run on every node and again on the handler node. A sort without a limit runs on
+  the handler node.
+- Window functions run where each of their partitions is on one node.
+- UNION ALL stays on the nodes of its branches if they are simple scans. Other set operations, recursive queries and
+  remaining Apply subqueries run on the handler node, over the results of their independent subtrees.
 
-* scans run on the nodes that hold the shards, system tables on the handler or on every node, reads by key on the handler;
-* filters, projections and set-returning functions stay where their rows are;
-* aggregations and joins: see ``aggregating``, ``early_grouping`` and ``joining``;
-* ``ORDER BY … LIMIT n`` and ``LIMIT n`` are done on every node and again on the handler; a sort without a limit is done
-  on the handler;
-* windows are computed where their partitions are together;
-* UNION ALL stays on the nodes of its branches if they are plain reads, other set operations, recursive queries and the
-  subqueries that are still Apply run on the handler over what its independent parts give.
-
-If all rows are on one node nothing is cut there; on the handler this makes a plan of a single phase.
-After CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashAggregate``, ``HashJoin``).
+If all rows are on one node, no exchange is added; on the handler node this gives a plan with a single phase. Modelled
+on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashAggregate``, ``HashJoin``).
 """
 
 from __future__ import annotations
@@ -82,7 +82,10 @@ def plan_query(
     estimates: Estimates,
     primaries_only: bool = False,
 ) -> QueryPlan:
-    """The phases of a query and of the subqueries before it. Raises ShardUnavailable."""
+    """Build the physical plan of an optimized query and of the subqueries that run before it.
+
+    Raises ShardUnavailable.
+    """
 
     def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
         new_id = count(max(all_ids(relation), default=0) + 1).__next__
@@ -104,7 +107,7 @@ def plan_query(
 
 
 def distribute(relation: Relation, shop: Workshop) -> Fragment:
-    """The relation as a fragment, with the phases it reads closed."""
+    """Assign a relation to nodes and return its top fragment. The phases that it reads are closed in ``builder``."""
     match relation:
         case Scan():
             sources = shard_sources(
@@ -115,7 +118,7 @@ def distribute(relation: Relation, shop: Workshop) -> Fragment:
                 busy=shop.estimates.busy_nodes,
                 primaries_only=shop.primaries_only,
             )
-            # Without partitions to read there are no rows, wherever they are looked for.
+            # With no partition to read there are no rows, so any node will do.
             nodes = tuple(dict.fromkeys(source.node_id for source in sources)) or (shop.handler_id,)
             return Fragment(relation=relation, nodes=nodes, shards=sources, is_row_local=True)
         case KeyRead() | RowCount() | ExternalScan() | MaterializedScan():
@@ -150,14 +153,16 @@ def distribute(relation: Relation, shop: Workshop) -> Fragment:
 
 
 def _pinned(fragment: Fragment, operator: Relation, shop: Workshop) -> Fragment:
-    """A fragment that could run anywhere, on the handler if two runs of the operator may differ."""
+    """Move a fragment that could run anywhere to the handler node if the operator is volatile, so that it runs only
+    once.
+    """
     if fragment.is_anywhere and any(is_volatile(expression) for expression in expressions_of(operator)):
         return shop.at_handler(fragment)
     return fragment
 
 
 def _on_top(relation: Relation, child: Fragment) -> Fragment:
-    """An operator over rows that are together."""
+    """Put an operator on top of a fragment whose rows are all on one node."""
     assert child.is_together
     return replace(grown(child, with_children(relation, [child.relation])), is_row_local=False)
 
@@ -173,7 +178,7 @@ def _distribute_limit(limit: Limit, shop: Workshop) -> Fragment:
     wanted = rows_wanted(limit)
     if not child.is_together:
         if wanted is not None:
-            # What is not among the first rows of a node is not among the first of all.
+            # A row that is not among a node's first rows cannot be among the first rows overall.
             child = grown(child, limited(child.relation, Limit(child.relation, wanted)))
         child = shop.at_handler(child)
     return replace(grown(child, limited(child.relation, limit)), is_row_local=False)
@@ -218,14 +223,17 @@ def _distribute_set_operation(operation: SetOperation, shop: Workshop) -> Fragme
 
 
 def _on_handler(relation: Relation, shop: Workshop) -> Fragment:
-    """The operator on the handler: every part that can run by itself does, where its rows are, and is gathered."""
+    """Run an operator on the handler node.
+
+    Each self-contained subtree runs where its data is, and its rows are gathered.
+    """
     parts: list[Fragment] = []
 
     def gathered(part: Relation) -> Relation:
         if not is_self_contained(part) or part is relation:
             return with_children(part, [gathered(child) for child in children(part)])
         fragment = distribute(part, shop)
-        # The engine reads the outer rows of a correlated subquery twice: for the values to look up, and to join the results.
+        # The engine reads a correlated subquery's outer rows twice: to get the lookup values, and to join the results.
         is_outer = isinstance(relation, Apply) and part is relation.left
         must_run_once = is_outer and (not gives_same_rows_again(part) or depends_on_row_order(part))
         parts.append(shop.gathered(fragment) if must_run_once else shop.at_handler(fragment))

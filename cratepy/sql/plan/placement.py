@@ -1,8 +1,8 @@
-"""Where rows are: shards to nodes, by the routing of one cluster state.
+"""Chooses the nodes that read the shards of a scan or the rows of a system table, from one cluster state's routing.
 
-A query reads one copy of every shard (:mod:`cratepy.model.searched_copies`); one that its node is opening is asked of that node,
-and the execution waits for it. A shard without either on a live node cannot be read, and a query that needs it fails as a whole:
-an answer without its rows would be wrong.
+A query reads one copy of every shard (:mod:`cratepy.model.searched_copies`). A copy that is still being opened can be
+chosen, and execution waits for it. If a shard has neither on a live node, the whole query fails, because a result
+without its rows would be wrong.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ def shard_sources(
     busy: Set[str] = frozenset(),
     primaries_only: bool = False,
 ) -> tuple[ShardSource, ...]:
-    """The shards that the scan reads grouped by node, sorted by node id. Raises ShardUnavailable naming table and shard.
+    """Return the shards that a scan reads, grouped by node and sorted by node id. Raises ShardUnavailable.
 
-    Of a partitioned table only partitions that its filter leaves. Which copies of one are read does not depend on the others, so that
-    several scans of the table agree.
+    For a partitioned table, only partitions that the filter allows are included. The copies of each partition are
+    chosen independently of the others, so that several scans of the table agree.
     """
     table = state.tables.get(scan.table_uuid)
     if table is None:
@@ -54,14 +54,15 @@ def shard_sources(
     return tuple(sorted(sources, key=_node_id))
 
 
-#: On what the choice of copies depends besides the partition: nodes, handler, is_large, busy, primaries_only.
+#: The inputs of the choice of copies, other than the partition: nodes, handler node, is_large, busy, primaries_only.
 _Terms = tuple[tuple[str, ...], str, bool, Set[str], bool]
 _node_id: Final = attrgetter("node_id")
-#: What was chosen last for each partition: most are as they were when the next statement comes.
+#: The last choice for each partition. Most partitions are unchanged when the next statement is planned.
 _CHOSEN: Final[OrderedDict[str, tuple[TableState, _Terms, tuple[ShardSource, ...]]]] = OrderedDict()
 
 
 def _partition_sources(state: ClusterState, uuid: str, terms: _Terms) -> tuple[ShardSource, ...]:
+    """Choose the shard copies to read for one partition, reusing the last choice if its inputs are unchanged."""
     partition = state.tables[uuid]
     known = _CHOSEN.get(uuid)
     if known is not None and known[0] is partition and known[1] == terms:
@@ -88,9 +89,10 @@ def _partition_sources(state: ClusterState, uuid: str, terms: _Terms) -> tuple[S
 
 
 def system_nodes(state: ClusterState, table: RelationName, handler_id: str) -> tuple[str, ...]:
-    """The nodes a system table is read on, sorted: all of them if its rows are what each node knows of itself.
+    """Return the sorted nodes that read a system table: all nodes if each reports its own rows, otherwise the handler
+    node.
 
-    Without a master nobody knows who is still there, so only this node is asked.
+    Without a master the cluster's membership is unknown, so only the handler node is used.
     """
     if table in PER_NODE_TABLES and state.master_id is not None:
         return tuple(sorted(state.nodes)) or (handler_id,)

@@ -1,10 +1,11 @@
-"""The planner's front door: an analyzed statement in, its plan out.
+"""Turns an analyzed statement into its plan. This is the entry point of the planner.
 
-A query is optimized, gets its access path if it is a count or a read by key, and is cut into phases. Statements that find rows (UPDATE,
-DELETE, INSERT from a query, cursors, EXPLAIN) plan that query and put it into their own plan.
+A query is optimized, rewritten to a row count or a read by key if possible, and cut into phases. Statements that
+contain a query (UPDATE, DELETE, INSERT from a query, cursors, EXPLAIN) plan it and embed it in their own plan.
 
-EXPLAIN shows the logical plan and the phases in one row; VERBOSE one row per rule that changed something. Of an INSERT from
-a query, an UPDATE and a DELETE it shows how their rows are found; of other statements it is refused.
+EXPLAIN returns the logical plan and the phases in one row; VERBOSE adds a row for each rule that changed something. For
+INSERT from a query, UPDATE and DELETE it shows how the rows are found. Statements other than queries, these writes and
+COPY cannot be explained.
 """
 
 from __future__ import annotations
@@ -69,21 +70,21 @@ from cratepy.sql.plan.uniqueness import with_unique_columns
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Surroundings:
-    """What a plan depends on besides the statement."""
+    """Everything other than the statement that its plan depends on."""
 
     state: ClusterState
     handler_id: str
     fold: Fold
     estimates: Estimates
-    #: Those of the session that differ from their defaults.
+    #: The session settings that differ from their defaults.
     settings: Mapping[str, SettingValue] = field(default_factory=dict)
     #: The statement's materialized WITH queries, by their numbers.
     materialized: tuple[Relation, ...] = ()
-    #: What is planned is one of several steps of a statement.
+    #: True while planning one step of a multi-step statement.
     is_step: bool = False
 
     def with_materialized(self, queries: tuple[Relation, ...]) -> Surroundings:
-        """Return the surroundings for a statement with these materialized WITH queries."""
+        """Return a copy of the context for a statement with these materialized WITH queries."""
         if not queries:
             return self
         return replace(self, materialized=queries, estimates=self.estimates.with_materialized(queries))
@@ -91,7 +92,7 @@ class Surroundings:
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """A plan and the columns of its result; None without a result set."""
+    """A statement's plan and its result columns, which are None if it has no result set."""
 
     plan: Plan
     columns: tuple[OutputColumn, ...] | None
@@ -99,7 +100,7 @@ class Planned:
 
 @dataclass(frozen=True, slots=True)
 class PlannedQuery:
-    """A query's plan, its columns, and how it came about."""
+    """A query's physical plan, its columns, and the optimized logical plan that it came from."""
 
     plan: QueryPlan
     columns: tuple[OutputColumn, ...]
@@ -107,17 +108,22 @@ class PlannedQuery:
 
 
 def plan_statement(statement: AnalyzedStatement, around: Surroundings) -> Planned:
-    """The plan of a statement. Raises CrateErrors of constants, ShardUnavailable, and NoMaster for changes of rows of such a shard."""
+    """Return the plan of an analyzed statement.
+
+    Raises the CrateError of a failing constant expression, or ShardUnavailable. A write that needs an unavailable shard
+    raises NoMaster instead if there is no master.
+    """
     try:
         return _planned(statement, around)
     except ShardUnavailable as error:
         if around.state.master_id is None and isinstance(statement, AnalyzedInsert | AnalyzedUpdate | AnalyzedDelete):
-            # Changes are refused as a whole, whatever else is missing.
+            # Without a master all writes are refused, whatever else is missing.
             raise NoMaster(NO_MASTER) from error
         raise
 
 
 def _planned(statement: AnalyzedStatement, around: Surroundings) -> Planned:
+    """Dispatch on the kind of statement and build its plan."""
     match statement:
         case AnalyzedQuery():
             query = plan_readable(statement, around)
@@ -162,6 +168,7 @@ def _planned(statement: AnalyzedStatement, around: Surroundings) -> Planned:
 
 
 def _chain(statement: AnalyzedChain, around: Surroundings) -> Planned:
+    """Plan each step of a MERGE or data-modifying WITH, and combine them into one plan."""
     planned = [plan_statement(step, replace(around, is_step=True)) for step in statement.steps]
     steps = tuple(one.plan for one in planned if isinstance(one.plan, QueryPlan | InsertPlan | UpdatePlan | DeletePlan))
     plan = ChainPlan(steps=steps, first_parameter=statement.first_parameter, merge=statement.merge)
@@ -171,9 +178,10 @@ def _chain(statement: AnalyzedChain, around: Surroundings) -> Planned:
 def plan_readable(
     query: AnalyzedQuery, around: Surroundings, *, may_be_direct: bool = True, is_for_change: bool = False
 ) -> PlannedQuery:
-    """A query's plan; ``may_be_direct`` allows reads by key and row counts.
+    """Plan a query, including the materialized WITH queries that it reads.
 
-    Rows to be changed are always read by their keys if they can be: a search would miss the newest.
+    ``may_be_direct`` allows reads by key and row counts. With ``is_for_change``, rows are read by key whenever
+    possible, even if that access path is closed, because a scan would miss the newest writes.
     """
     planned = _plan_phases(query, around, may_be_direct=may_be_direct, is_for_change=is_for_change)
     if not around.materialized:
@@ -192,6 +200,7 @@ def plan_readable(
 def _plan_phases(
     query: AnalyzedQuery, around: Surroundings, *, may_be_direct: bool, is_for_change: bool
 ) -> PlannedQuery:
+    """Optimize a query, apply foreign pushdown and direct reads, and cut it into phases."""
     relation = with_unique_columns(query.relation)
     columns = output_columns(relation)
     optimized = optimize(relation, around.fold, around.settings, around.estimates)
@@ -218,7 +227,10 @@ def _plan_phases(
 def _direct(
     relation: Relation, columns: tuple[OutputColumn, ...], around: Surroundings, *, is_for_change: bool
 ) -> Relation | None:
-    """The relation over a leaf that needs no phases; None if it is to be searched."""
+    """Rewrite the relation to a row count or a read by key, which need no distributed phases.
+
+    Return None if it needs a scan.
+    """
     direct: Relation | None = None
     if is_open(AccessPath.ROW_COUNTS, around.settings):
         direct = as_row_count(relation, columns, around.state)
@@ -235,9 +247,13 @@ def _insert(statement: AnalyzedInsert, around: Surroundings) -> InsertPlan:
 
 
 def _found(query: AnalyzedQuery, around: Surroundings, *, expects_version: bool) -> QueryPlan:
+    """Plan the query that finds the rows of an UPDATE or DELETE.
+
+    Raises VersioningValidation if a version check needs a scan.
+    """
     found = plan_readable(query, around, is_for_change=True).plan
     if expects_version and any(phase.shards for phase in found.phases):
-        # A search sees the last refresh: the version it compares may be an old one.
+        # A scan sees the last refresh, so the version that it compares may be stale.
         raise VersioningValidation(SEQ_NO_USAGE)
     return found
 
@@ -278,7 +294,9 @@ def _delete(statement: AnalyzedDelete, around: Surroundings) -> DeletePlan:
 
 
 def _whole_partitions(statement: AnalyzedDelete, around: Surroundings) -> Scan | None:
-    """The scan of a DELETE whose WHERE speaks of partitions only: it means all rows of some, and none of the others."""
+    """Return the scan of a DELETE whose WHERE refers only to partition columns, so it drops whole partitions; otherwise
+    None.
+    """
     table = around.state.tables.get(statement.table_uuid)
     if table is None or not table.definition.partitioned_by or statement.returning or statement.expects_version:
         return None
@@ -331,7 +349,7 @@ _VERBOSE_COLUMNS: Final = (OutputColumn(1, "STEP", TEXT), OutputColumn(2, "QUERY
 
 
 def _one_step(statement: AnalyzedExplain, kind: str, text: str) -> Planned:
-    """A statement without a query: its rows go where their keys say."""
+    """Return the one-line EXPLAIN result of a statement without a query, such as INSERT … VALUES or COPY FROM."""
     if statement.is_analyze:
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {kind}")
     if statement.is_verbose:
@@ -340,7 +358,10 @@ def _one_step(statement: AnalyzedExplain, kind: str, text: str) -> Planned:
 
 
 def _explained(statement: AnalyzedStatement) -> tuple[str | None, AnalyzedQuery]:
-    """The line above the query's tree, if the statement does something with its rows, and the query."""
+    """Return the EXPLAIN heading of a write (None for a query), and the query that provides its rows.
+
+    Raises UnsupportedFeature for a statement that cannot be explained.
+    """
     match statement:
         case AnalyzedQuery():
             return None, statement
@@ -358,6 +379,8 @@ def _explained(statement: AnalyzedStatement) -> tuple[str | None, AnalyzedQuery]
 
 
 def _rows_note(estimates: Estimates) -> Note:
+    """Return a function that formats an operator's estimated rows for EXPLAIN."""
+
     def note(relation: Relation) -> str:
         rows = estimates.rows(relation) and likely_rows(relation, estimates)
         return f" (rows={'unknown' if rows is None else format(rows, '.0f')})"
@@ -368,6 +391,7 @@ def _rows_note(estimates: Estimates) -> Note:
 def _verbose_lines(
     initial: Relation, steps: tuple[Step, ...], final: str, phases: str, note: Note
 ) -> tuple[tuple[str, ...], ...]:
+    """Return the rows of EXPLAIN VERBOSE: the initial plan, the plan after each rule, the final plan and the phases."""
     lines = [("Initial logical plan", tree_text(initial, note))]
     lines.extend((step.rule, tree_text(step.relation, note)) for step in steps)
     lines.append(("Final logical plan", final))

@@ -1,4 +1,8 @@
-"""Finds groups that a statement computes more than once, as those of a WITH or a view that is named twice, and gives them one number."""
+"""Eliminates common subplans: finds aggregations that a statement computes more than once, and gives them the same
+number.
+
+They arise, for example, when a WITH query or a view is referenced twice.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from cratepy.sql.plan.walk import expressions_of, nodes, operators, outer_refere
 
 
 def with_shared_groups(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
-    """The plan and those of its subqueries, with ``shared`` set in the outermost aggregations that repeat."""
+    """Return the plan and its subplans with ``shared`` set on the outermost aggregations that occur more than once."""
     found = [
         (operator, phase)
         for one in (plan, *(sub.plan for sub in plan.subplans))
@@ -49,7 +53,9 @@ def with_shared_groups(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
 
 
 def _may_be_shared(groups: Aggregation, estimates: Estimates) -> bool:
-    """Whether its rows follow from shards and the statement's parameters alone, and are likely few enough to be kept."""
+    """Return True if an aggregation depends only on shards and statement parameters, and is likely small enough to
+    keep.
+    """
     below = list(operators(groups))
     parts = (part for operator in below for expression in expressions_of(operator) for part in nodes(expression))
     return (
@@ -62,13 +68,17 @@ def _may_be_shared(groups: Aggregation, estimates: Estimates) -> bool:
 
 
 def _digest(groups: Aggregation, phase: Phase) -> int:
+    """Return a non-zero hash of an aggregation's tree and the shards that it reads, ignoring column ids and names."""
     tables = {operator.table_uuid for operator in operators(groups) if isinstance(operator, Scan)}
     shards = sorted(repr(source) for source in phase.shards if source.scanned_uuid in tables)
     return xxhash.xxh3_64_intdigest(repr([*_words(groups, {}), shards]).encode()) >> 1 | 1
 
 
 def _words(value: Any, numbers: dict[int, int]) -> Iterator[object]:
-    """All that the value says, with columns numbered as they come instead of by their ids and names."""
+    """Flatten a plan value into tokens for hashing.
+
+    Columns are numbered in order of appearance, in place of ids and names.
+    """
     if isinstance(value, tuple):
         yield len(value)
         for item in value:

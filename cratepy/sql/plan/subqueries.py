@@ -1,14 +1,12 @@
-"""Subqueries: as values computed first, as joins, or left as they are.
+"""Rewrites subqueries (Apply operators) into precomputed values or joins where possible.
+- An uncorrelated subquery becomes a :class:`SubqueryValue`, and is added to the ordered list of queries to run first.
+- ``IN``, ``NOT IN``, ``EXISTS`` and ``NOT EXISTS`` as conjuncts of WHERE become semi and anti joins.
+- An aggregate that is correlated by equalities becomes a left join with a grouped aggregation.
+- Any other Apply is left for the engine to evaluate on the handler node.
 
-In: a relation with Apply operators. Out: the same relation with
+``x NOT IN (S)`` is true if S is empty, or if x is not NULL and S has neither a NULL nor a value equal to x. An anti
+join on ``x = s`` checks the last condition; the others use one small summary of S that is computed first.
 
-* uncorrelated subqueries as :class:`SubqueryValue`, and the list of what has to run first, in that order;
-* ``IN``, ``NOT IN``, ``EXISTS``, ``NOT EXISTS`` that the WHERE clause asks for as semi and anti joins;
-* correlated aggregates over equalities as left joins with a grouped aggregation;
-* every other Apply untouched: the engine evaluates it, on the handler.
-
-``x NOT IN (S)`` is true if S is empty, or if x is not NULL, S has no NULL and no value equal to x. An anti join on
-``x = s`` gives the last part; the others are one small value about S that is computed first.
 Sources: Neumann and Kemper, "Unnesting Arbitrary Queries"; CrateDB's ``SubqueryPlanner`` (MultiPhase, CorrelatedJoin).
 """
 
@@ -67,15 +65,15 @@ from cratepy.sql.plan.walk import (
     with_output,
 )
 
-#: What the comparison of ANY/ALL over an array can be.
+#: The comparisons that ANY and ALL support over an array.
 _ARRAY_OPERATORS: Final = frozenset({"op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>="})
-#: Aggregates and their value over no rows, for which a left join is as good as the subquery.
+#: The aggregates that can be decorrelated with a left join, each with its value for no rows.
 _EMPTY_VALUES: Final[dict[str, int | None]] = {"count": 0, "sum": None, "avg": None, "min": None, "max": None}
 
 
 @dataclass(frozen=True, slots=True)
 class Subquery:
-    """A query to run first; its value (of that kind, as in Apply) fills the slot."""
+    """A query that runs first and stores its value in ``slot``. ``kind`` is as in Apply."""
 
     slot: int
     kind: str
@@ -84,19 +82,23 @@ class Subquery:
 
 @dataclass(slots=True)
 class Subqueries:
-    """The subqueries found so far, in an order in which each stands after those it uses."""
+    """The uncorrelated subqueries found so far. Each comes after those that it uses."""
 
     new_id: Callable[[], int]
     found: list[Subquery] = field(default_factory=list)
 
     def add(self, kind: str, relation: Relation) -> int:
+        """Register a subquery to run first, and return the slot of its value."""
         slot = len(self.found)
         self.found.append(Subquery(slot, kind, relation))
         return slot
 
 
 def rewrite_subqueries(relation: Relation, subqueries: Subqueries) -> Relation:
-    """The relation without the Applies that can be computed first or joined."""
+    """Replace each Apply that can be precomputed or turned into a join.
+
+    Precomputed ones are added to ``subqueries``.
+    """
     if isinstance(relation, Filter):
         relation = _rewrite_filter(relation, subqueries)
     if isinstance(relation, Apply) and _has_volatile_operand(relation):
@@ -113,7 +115,9 @@ def _has_volatile_operand(apply: Apply) -> bool:
 
 
 def _with_operand_column(apply: Apply, column_id: int) -> Relation:
-    """Compute the operand of IN, ANY or ALL once for each outer row, and not once for each value it is compared with."""
+    """Rewrite IN, ANY or ALL to compute its operand once per outer row, and not once per value that it is compared
+    with.
+    """
     assert apply.operand is not None
     left = Project(apply.left, (*map(passed_on, output_columns(apply.left)), Item(column_id, "operand", apply.operand)))
     compared = msgspec.structs.replace(apply, left=left, operand=Column(column_id, "operand", apply.operand.type))
@@ -121,11 +125,12 @@ def _with_operand_column(apply: Apply, column_id: int) -> Relation:
 
 
 def is_self_contained(relation: Relation) -> bool:
-    """Whether the tree can run alone: it reads no outer row and no round of a recursion around it."""
+    """Return True if the tree can run on its own: it refers to no outer column and to no enclosing recursive query."""
     return not outer_references(relation) and not _free_recursion(relation)
 
 
 def _free_recursion(relation: Relation) -> bool:
+    """Return True if the tree refers to a recursive query that is defined outside it."""
     bound = {node.name for node in operators(relation) if isinstance(node, RecursiveQuery)}
     return any(isinstance(node, RecursiveReference) and node.name not in bound for node in operators(relation))
 
@@ -134,7 +139,9 @@ def _free_recursion(relation: Relation) -> bool:
 
 
 def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
-    """Applies right below the filter that it only asks to be true, or not true, as joins."""
+    """Turn the subqueries directly below a filter into semi or anti joins, where the filter requires them to be true or
+    false.
+    """
     asked = conjuncts(relation.predicate)
     applies: list[Apply] = []
     base: Relation = relation.child
@@ -154,7 +161,7 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
             base = msgspec.structs.replace(apply, left=base)
             continue
         joined = _filter_before_nearest(joined, subqueries)
-        # The rows that are left all have this value; most likely nobody reads it.
+        # All remaining rows have this value. It is most likely never read.
         value = Item(apply.id, apply.name, TRUE if wants_true is not None else FALSE)
         base = Project(joined, (*(passed_on(c) for c in output_columns(base)), value))
         answered.append(predicate)
@@ -187,15 +194,18 @@ def _filter_before_nearest(joined: Relation, subqueries: Subqueries) -> Relation
 
 
 def _has_nearest(relation: Relation) -> bool:
+    """Return True if a scan in the tree has a ``knn_match``."""
     scans = (node for node in operators(relation) if isinstance(node, Scan))
     return any(match.kind == NEAREST for scan in scans for match in scan.matches)
 
 
 def _as_join(apply: Apply, left: Relation, *, is_wanted: bool, subqueries: Subqueries) -> Relation | None:
-    """The rows of left for which the Apply is true (false, if not wanted); None if no join says that."""
+    """Return a join that keeps the rows of ``left`` for which the subquery is true (false, unless ``is_wanted``), or
+    None.
+    """
     if apply.kind == "exists":
         if is_self_contained(apply.right):
-            return None  # One value for all rows.
+            return None  # It has one value for all rows.
         pulled = pull_for_existence(apply.right, output_ids(left))
         if pulled is None:
             return None
@@ -209,6 +219,7 @@ def _as_join(apply: Apply, left: Relation, *, is_wanted: bool, subqueries: Subqu
 
 
 def _in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation | None:
+    """Rewrite ``x IN (subquery)`` as a semi join. Return None if the subquery cannot be decorrelated."""
     pulled = pull(apply.right, output_ids(left))
     if pulled is None:
         return None
@@ -217,6 +228,7 @@ def _in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation |
 
 
 def _not_in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation | None:
+    """Rewrite ``x NOT IN (subquery)`` as a NULL-aware anti join. Return None if it cannot be decorrelated."""
     pulled = pull(apply.right, output_ids(left))
     if pulled is None:
         return None
@@ -224,7 +236,7 @@ def _not_in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relati
     equality = _equality(apply)
     operand, value = equality.arguments
     if pulled.predicates or not is_self_contained(right) or not gives_same_rows_again(right):
-        # Equal, or nobody knows: either way the row is out.
+        # The row is dropped if the comparison is true or unknown.
         unknown = Call("op_or", (_is_null(operand), _is_null(value)), BOOLEAN)
         either = Call("op_or", (equality, unknown), BOOLEAN)
         return Join("anti", left, right, conjunction([*pulled.predicates, either]))
@@ -237,6 +249,7 @@ def _not_in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relati
 
 
 def _equality(apply: Apply) -> Call:
+    """Return the predicate that equates the operand of IN with the subquery's column."""
     assert apply.operand is not None
     return Call("op_=", (apply.operand, reference(output_columns(apply.right)[0])), BOOLEAN)
 
@@ -246,7 +259,9 @@ def _is_null(expression: Expression) -> Call:
 
 
 def _emptiness(right: Relation, value: Expression, new_id: Callable[[], int]) -> Relation:
-    """One row: 0 if there are no rows, 1 if no value is NULL, 2 if one is."""
+    """Return a one-row query that summarizes a subquery: 0 if it is empty, 1 if ``value`` is never NULL, and 2
+    otherwise.
+    """
     rows, known = (
         Item(new_id(), name, Aggregate("count", args, BIGINT)) for name, args in (("rows", ()), ("known", (value,)))
     )
@@ -267,6 +282,7 @@ def _emptiness(right: Relation, value: Expression, new_id: Callable[[], int]) ->
 
 
 def _rewrite_value(apply: Relation, subqueries: Subqueries) -> Relation:
+    """Replace an Apply with a precomputed value if it is uncorrelated, or with a left join if it is an aggregate."""
     assert isinstance(apply, Apply)
     if is_self_contained(apply.right):
         value = _value_first(apply, subqueries)
@@ -278,7 +294,7 @@ def _rewrite_value(apply: Relation, subqueries: Subqueries) -> Relation:
 
 
 def _with_term(left: Relation, apply_id: int, value: Expression) -> Relation:
-    """A MATCH whose term is the subquery has it where the value will be known: in its scan, below the Apply."""
+    """Substitute a subquery's precomputed value into each MATCH below the Apply that uses it as the search term."""
 
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Scan) or not any(apply_id in columns_of(match.text) for match in operator.matches):
@@ -290,10 +306,12 @@ def _with_term(left: Relation, apply_id: int, value: Expression) -> Relation:
 
 
 def _with_value(apply: Apply, left: Relation, value: Expression) -> Relation:
+    """Return a projection of ``left`` with the Apply's output columns, using ``value`` for the subquery's column."""
     return Project(left, (*(passed_on(c) for c in output_columns(apply.left)), Item(apply.id, apply.name, value)))
 
 
 def _value_first(apply: Apply, subqueries: Subqueries) -> Expression | None:
+    """Register an uncorrelated subquery to run first, and return the expression for its value, or None."""
     if apply.kind == "exists":
         row = Project(Limit(apply.right, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
         return SubqueryValue(subqueries.add("exists", row), apply.type)
@@ -310,7 +328,10 @@ def _value_first(apply: Apply, subqueries: Subqueries) -> Expression | None:
 
 
 def _aggregate_join(apply: Apply, new_id: Callable[[], int]) -> Relation | None:
-    """``(SELECT max(y) FROM r WHERE r.k = l.k)`` as a left join with ``SELECT k, max(y) FROM r GROUP BY k``."""
+    """Rewrite a correlated aggregate subquery as a left join with a grouped aggregation, or return None.
+
+    ``(SELECT max(y) FROM r WHERE r.k = l.k)`` is joined as ``SELECT k, max(y) FROM r GROUP BY k``.
+    """
     right = apply.right
     items: tuple[Item, ...] | None = None
     if isinstance(right, Project):

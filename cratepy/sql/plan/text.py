@@ -1,7 +1,7 @@
-"""Expressions as text, in the form CrateDB prints them: EXPLAIN, error messages.
+"""Formats expressions as CrateDB prints them, for EXPLAIN and error messages.
 
-Operators are in parentheses, literals carry their type unless it is the one their spelling has (``5`` is an integer,
-``5::bigint`` is not), parameters are ``$1``. After CrateDB's ``Symbols.format`` (captured EXPLAIN texts).
+Operators are parenthesized, parameters are ``$1``, and a literal shows its type unless its spelling implies it (``5``
+is an integer; ``5::bigint`` is not). Follows CrateDB's ``Symbols.format`` (from captured EXPLAIN output).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _PLAIN_KINDS: Final = frozenset({"text", "character", "boolean", "integer", "dou
 
 
 def expression_text(expression: Expression) -> str:
-    """The expression as CrateDB prints it."""
+    """Format an expression as CrateDB prints it."""
     match expression:
         case Literal():
             return literal_text(expression.value, expression.type)
@@ -79,7 +79,7 @@ def expressions_text(expressions: Sequence[Expression]) -> str:
 
 
 def literal_text(value: Any, data_type: DataType) -> str:
-    """A SQL value as a literal."""
+    """Format a SQL value as a literal, with a cast if its spelling does not imply the type."""
     if value is None:
         return "NULL"
     text = _value_text(value)
@@ -137,7 +137,10 @@ def _aggregate_text(aggregate: Aggregate) -> str:
 
 
 def keys_text(keys: Sequence[SortKey]) -> str:
-    """ORDER BY items: ``a ASC, b DESC NULLS LAST``; NULLs are named where they are not where they usually are."""
+    """Format ORDER BY items, such as ``a ASC, b DESC NULLS LAST``.
+
+    The NULL order is shown only if it is not the default.
+    """
     return ", ".join(_key_text(key) for key in keys)
 
 
@@ -172,7 +175,7 @@ def _bound_text(bound: FrameBound) -> str:
 
 
 def item_text(item: Item) -> str:
-    """A computed column: its expression, and its name if that is another."""
+    """Format a computed column as its expression, followed by ``AS name`` if the name differs."""
     text = expression_text(item.expression)
     plain = item.expression.name if isinstance(item.expression, Column) else text
     return text if item.name in (plain, text) else f"{text} AS {item.name}"

@@ -1,7 +1,8 @@
-"""Output columns with different ids: ``SELECT a, a`` names one column twice, a batch has every field once.
+"""Gives every output column its own id. ``SELECT a, a`` names one column twice, but a batch needs distinct fields.
 
-The analyzer lets ids repeat in an output; what is planned, sent and rendered never has repeated ids. Repetitions get an id
-of their own in one more projection at the top, and below set operations and recursions, which read by position anyway.
+The analyzer allows repeated ids in an output, but plans that are optimized, sent and rendered never have them. Each
+repetition gets a new id in an extra projection at the top, and below set operations and recursive queries, which read
+columns by position.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from cratepy.sql.plan.walk import all_ids, map_relations, reference
 
 
 def with_unique_columns(relation: Relation) -> Relation:
-    """The relation with an id of its own for every output column."""
+    """Return the relation with a distinct id for every output column."""
     ids = count(max(all_ids(relation), default=0) + 1)
 
     def change(operator: Relation) -> Relation:
@@ -37,6 +38,7 @@ def with_unique_columns(relation: Relation) -> Relation:
 
 
 def _renamed(relation: Relation, ids: count[int]) -> Relation:
+    """If the relation's output repeats a column id, add a projection that gives each repetition a new id."""
     columns = output_columns(relation)
     if len({column.id for column in columns}) == len(columns):
         return relation
@@ -49,6 +51,7 @@ def _renamed(relation: Relation, ids: count[int]) -> Relation:
 
 
 def _without_repeats(relation: Relation) -> Relation:
+    """Remove items with repeated ids from the topmost projection, looking through filters, sorts and limits."""
     match relation:
         case Filter() | Sort() | Limit():
             return with_children(relation, [_without_repeats(relation.child)])

@@ -1,8 +1,9 @@
-"""Which expressions may be computed elsewhere, more or less often, or in advance.
+"""Determines which expressions may be moved, repeated, skipped or evaluated in advance.
 
-*Volatile* functions give another value at every call: they are never moved, doubled or dropped into another place.
-*Stable* ones give one value for a statement but another for the next: they move freely and are never folded into a plan
-that may be cached. Which functions are deterministic is in their declarations; which of the others are volatile is here.
+*Volatile* functions return a different value on every call, so they are never moved or duplicated. *Stable* functions
+are constant within a statement but may differ in the next one; they move freely, but are never folded into a plan that
+may be cached. A function's declaration says whether it is deterministic, and this module says which of the others are
+volatile.
 """
 
 from __future__ import annotations
@@ -21,7 +22,10 @@ _ORDER_INSENSITIVE_AGGREGATES: Final = frozenset({"count", "min", "max", "bool_a
 
 
 def is_volatile(expression: Expression) -> bool:
-    """Whether two evaluations may differ within one statement."""
+    """Return True if two evaluations of the expression may differ within one statement.
+
+    User-defined functions count as such.
+    """
     return any(
         isinstance(node, Call) and (node.function in VOLATILE_FUNCTIONS or node.function.startswith(USER_FUNCTION))
         for node in nodes(expression)
@@ -29,11 +33,12 @@ def is_volatile(expression: Expression) -> bool:
 
 
 def calls_any(expression: Expression, functions: frozenset[str]) -> bool:
+    """Return True if the expression contains a call of one of these functions."""
     return any(isinstance(node, Call) and node.function in functions for node in nodes(expression))
 
 
 def is_foldable_function(function: str) -> bool:
-    """Whether a call of constants may be replaced by its value when the plan is made."""
+    """Return True if a call of the function with constant arguments may be replaced by its value during planning."""
     if not registry.is_scalar(function):
         return False
     declaration = registry.declaration_of(function)
@@ -50,6 +55,7 @@ def depends_on_row_order(relation: Relation) -> bool:
 
 
 def _is_order_sensitive(node: Expression) -> bool:
+    """Return True if the node is an aggregate or window function whose value may depend on the row order."""
     if not isinstance(node, Aggregate | Window) or node.function in _RANKS:
         return False
     if isinstance(node, Window) and node.frame is not None and node.frame.unit == "rows":
@@ -60,9 +66,10 @@ def _is_order_sensitive(node: Expression) -> bool:
 
 
 def gives_same_rows_again(relation: Relation) -> bool:
-    """Whether evaluating the tree twice in a statement gives the same rows.
+    """Return True if evaluating the tree twice in one statement is certain to give the same rows.
 
-    A limit picks its rows by arrival unless a total order stands below it, which nobody can know here.
+    Any limit makes this False: it picks rows in order of arrival unless its input is totally ordered, which is not
+    known here.
     """
     return not any(
         isinstance(operator, Limit) or any(is_volatile(expression) for expression in expressions_of(operator))

@@ -1,8 +1,7 @@
-"""Taking expressions and relations apart and putting them together again.
+"""Traverses and rewrites expressions and operator trees, for the rules and the planner.
 
-Pure helpers for the rules and the planner: children, rebuilding, substitution, and the questions that every rule asks (which
-columns does this name, may it be moved). Rebuilding keeps the identity of what does not change, so that "did the rule do
-anything" is cheap to ask.
+These pure helpers list children, rebuild nodes, substitute columns and find the columns that an expression uses. A
+rewrite returns the same object for anything that does not change, so it is cheap to check whether a rule did anything.
 """
 
 from __future__ import annotations
@@ -71,14 +70,14 @@ _LEAVES: Final = frozenset({Literal, Column, OuterColumn, Parameter, SubqueryVal
 
 
 def _are_same(old: Iterable[object], new: Iterable[object]) -> bool:
-    """Whether they are the same objects in the same order; there are as many of both."""
+    """Return True if two sequences of equal length hold the identical objects in the same order."""
     return all(map(is_, old, new))
 
 
 def parts(expression: Expression) -> tuple[Expression, ...]:
-    """The expressions directly inside, in the order they are written; not the items of a list of literals.
+    """Return the direct children of an expression in written order, and charge them to the compile budget.
 
-    No rule has anything to do with a literal in a list, and lists have thousands.
+    The items of an IN list of literals are omitted: no rule changes them, and there may be thousands.
     """
     if type(expression) in _LEAVES:
         return ()
@@ -88,6 +87,7 @@ def parts(expression: Expression) -> tuple[Expression, ...]:
 
 
 def _parts(expression: Expression) -> tuple[Expression, ...]:
+    """Return the direct children of any kind of expression, without charging the compile budget."""
     match expression:
         case Literal() | Column() | OuterColumn() | Parameter() | SubqueryValue():
             return ()
@@ -114,13 +114,14 @@ def _parts(expression: Expression) -> tuple[Expression, ...]:
 
 
 def _frame_parts(window: Window) -> tuple[Expression, ...]:
+    """Return the offset expressions of a window's frame bounds."""
     if window.frame is None:
         return ()
     return tuple(b.offset for b in (window.frame.start, window.frame.end) if b.offset is not None)
 
 
 def map_parts(expression: Expression, change: ExpressionMap) -> Expression:
-    """The expression with ``change`` applied to each part; itself if no part changes."""
+    """Apply ``change`` to each direct child of an expression. Return the same object if no child changes."""
     before = parts(expression)
     if not before:
         return expression
@@ -148,6 +149,7 @@ def map_parts(expression: Expression, change: ExpressionMap) -> Expression:
 
 
 def _rebuild_aggregate(aggregate: Aggregate, after: list[Expression]) -> Aggregate:
+    """Return the aggregate with new children, given in the order of :func:`child_expressions`."""
     arguments = tuple(after.pop(0) for _ in aggregate.arguments)
     condition = None if aggregate.filter is None else after.pop(0)
     order = tuple(msgspec.structs.replace(key, expression=after.pop(0)) for key in aggregate.order_by)
@@ -155,6 +157,7 @@ def _rebuild_aggregate(aggregate: Aggregate, after: list[Expression]) -> Aggrega
 
 
 def _rebuild_window(window: Window, after: list[Expression]) -> Window:
+    """Return the window function with new children, given in the order of :func:`child_expressions`."""
     arguments = tuple(after.pop(0) for _ in window.arguments)
     condition = None if window.filter is None else after.pop(0)
     partition = tuple(after.pop(0) for _ in window.partition_by)
@@ -172,12 +175,12 @@ def _rebuild_window(window: Window, after: list[Expression]) -> Window:
 
 
 def transform(expression: Expression, change: ExpressionMap) -> Expression:
-    """Apply ``change`` to every node, innermost first."""
+    """Rewrite an expression bottom-up by applying ``change`` to every node."""
     return change(map_parts(expression, lambda part: transform(part, change)))
 
 
 def nodes(expression: Expression) -> Iterator[Expression]:
-    """The expression and everything inside it."""
+    """Yield the expression and all expressions nested in it, in pre-order."""
     waiting = [expression]
     while waiting:
         node = waiting.pop()
@@ -205,17 +208,17 @@ def depth_of(expression: Expression) -> int:
 
 
 def columns_of(*expressions: Expression) -> frozenset[int]:
-    """Ids of the columns named (not those of an outer query)."""
+    """Return the ids of the columns that the expressions refer to, excluding those of an outer query."""
     return frozenset(n.id for expression in expressions for n in nodes(expression) if isinstance(n, Column))
 
 
 def outer_columns_of(expression: Expression) -> frozenset[int]:
-    """Ids of the outer query's columns named."""
+    """Return the ids of the outer query's columns that the expression refers to."""
     return frozenset(node.id for node in nodes(expression) if isinstance(node, OuterColumn))
 
 
 def substitute(expression: Expression, values: Mapping[int, Expression]) -> Expression:
-    """Replace columns by what ``values`` has for their ids."""
+    """Replace each column whose id is in ``values`` with the corresponding expression."""
     if not values:
         return expression
 
@@ -226,17 +229,17 @@ def substitute(expression: Expression, values: Mapping[int, Expression]) -> Expr
 
 
 def is_constant(expression: Expression) -> bool:
-    """Whether the value is the same for every row of the statement: no columns of any kind."""
+    """Return True if the expression contains no column, outer column, aggregate or window function."""
     return type(expression) is Literal or not any(
         isinstance(node, Column | OuterColumn | Aggregate | Window) for node in nodes(expression)
     )
 
 
 def conjunction(predicates: Sequence[Expression]) -> Expression | None:
-    """The predicates joined by AND, each only once unless they are very many; None if there is none."""
+    """Join predicates with AND, or return None if there are none. Duplicates are removed unless there are very many."""
     different: list[Expression] = []
     for predicate in predicates:
-        # Literals may hold lists, so expressions have no hash and each is compared with all.
+        # Literals may hold lists, so expressions are unhashable and each is compared with all the others.
         if len(predicates) > _COMPARED_MAX or predicate not in different:
             different.append(predicate)
     return _chain("op_and", different) if different else None
@@ -248,6 +251,7 @@ _COMPARED_MAX: Final = 200
 
 
 def _chain(function: str, terms: Sequence[Expression]) -> Expression:
+    """Join terms with a binary boolean operator: left-deep if they are few, and as a balanced tree otherwise."""
     if len(terms) > _CHAIN_MAX:
         middle = len(terms) // 2
         return Call(function, (_chain(function, terms[:middle]), _chain(function, terms[middle:])), BOOLEAN)
@@ -258,7 +262,7 @@ def _chain(function: str, terms: Sequence[Expression]) -> Expression:
 
 
 def with_short_chains(expression: Expression) -> Expression:
-    """The expression with long chains of AND and OR as balanced trees; itself if there is none."""
+    """Rebalance the long AND and OR chains in an expression. Return the same object if there are none."""
     if isinstance(expression, Call) and expression.function in ("op_and", "op_or"):
         terms = operands(expression, expression.function)
         if len(terms) > _CHAIN_MAX:
@@ -267,7 +271,7 @@ def with_short_chains(expression: Expression) -> Expression:
 
 
 def is_false(predicate: Expression) -> bool:
-    """Whether the predicate is a constant that keeps no row."""
+    """Return True if the predicate is the constant FALSE or NULL, and so keeps no row."""
     return predicate == FALSE or (isinstance(predicate, Literal) and predicate.value is None)
 
 
@@ -275,13 +279,13 @@ def is_false(predicate: Expression) -> bool:
 
 
 def map_relations(relation: Relation, change: Callable[[Relation], Relation]) -> Relation:
-    """Apply ``change`` to every operator, lowest first."""
+    """Rewrite an operator tree bottom-up by applying ``change`` to every operator."""
     spend(2)
     return change(with_children(relation, [map_relations(child, change) for child in children(relation)]))
 
 
 def operators(relation: Relation) -> Iterator[Relation]:
-    """The operator and all below it, depth first, left to right."""
+    """Yield the operator and all operators below it, depth first and from left to right."""
     waiting = [relation]
     while waiting:
         spend(1)
@@ -291,7 +295,7 @@ def operators(relation: Relation) -> Iterator[Relation]:
 
 
 def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
-    """The operator with ``change`` applied to its own expressions; itself if none changes."""
+    """Apply ``change`` to an operator's own expressions, not its inputs'. Return the same object if none changes."""
     match relation:
         case RowCount() | RecursiveReference() | ExchangeInput() | SetOperation() | RecursiveQuery():
             return relation
@@ -360,18 +364,21 @@ def _map_scan(scan: Scan, change: ExpressionMap) -> Relation:
 
 
 def _changed(relation: Relation, **values: object) -> Relation:
+    """Return the operator with these fields replaced, or the same object if they already have these values."""
     if all(getattr(relation, name) is value for name, value in values.items()):
         return relation
     return msgspec.structs.replace(relation, **values)
 
 
 def _each(expressions: tuple[Expression, ...], change: ExpressionMap) -> tuple[Expression, ...]:
+    """Apply ``change`` to each expression. Return the same tuple if none changes."""
     spend(len(expressions))
     new = tuple(change(expression) for expression in expressions)
     return expressions if _are_same(expressions, new) else new
 
 
 def map_items(items: tuple[Item, ...], change: ExpressionMap) -> tuple[Item, ...]:
+    """Apply ``change`` to the expression of each item. Return the same tuple if none changes."""
     spend(len(items))
     new = tuple(_item(item, change) for item in items)
     return items if _are_same(items, new) else new
@@ -383,6 +390,7 @@ def _item(item: Item, change: ExpressionMap) -> Item:
 
 
 def map_keys(keys: tuple[SortKey, ...], change: ExpressionMap) -> tuple[SortKey, ...]:
+    """Apply ``change`` to the expression of each sort key. Return the same tuple if none changes."""
     new = []
     for key in keys:
         expression = change(key.expression)
@@ -391,7 +399,7 @@ def map_keys(keys: tuple[SortKey, ...], change: ExpressionMap) -> tuple[SortKey,
 
 
 def expressions_of(relation: Relation) -> list[Expression]:
-    """The operator's own expressions."""
+    """Return an operator's own expressions, excluding those of its inputs."""
     found: list[Expression] = []
 
     def note(expression: Expression) -> Expression:
@@ -409,28 +417,34 @@ def output_ids(relation: Relation) -> frozenset[int]:
 
 
 def reference(column: OutputColumn) -> Column:
-    """The expression that names an output column."""
+    """Return the Column expression that refers to an output column."""
     return Column(column.id, column.name, column.type)
 
 
 def passed_on(column: OutputColumn) -> Item:
-    """The item that passes an output column on."""
+    """Return the projection item that passes an output column through unchanged."""
     return Item(column.id, column.name, reference(column))
 
 
 def is_passed_on(item: Item) -> bool:
+    """Return True if the item passes an input column through under the same id."""
     return isinstance(item.expression, Column) and item.expression.id == item.id
 
 
 def with_output(relation: Relation, columns: Sequence[OutputColumn]) -> Relation:
-    """The relation giving exactly these of its columns, in this order: itself if it does already."""
+    """Project the relation to exactly these columns, in this order.
+
+    Return it unchanged if that is already its output.
+    """
     if output_columns(relation) == tuple(columns):
         return relation
     return Project(relation, tuple(passed_on(column) for column in columns))
 
 
 def outer_references(relation: Relation) -> frozenset[int]:
-    """Ids of columns of enclosing queries that the tree names: outer columns that no Apply inside provides."""
+    """Return the ids of the enclosing queries' columns that the tree refers to: outer columns that no Apply in it
+    binds.
+    """
     own = frozenset(i for expression in expressions_of(relation) for i in outer_columns_of(expression))
     if isinstance(relation, Apply):
         inner = outer_references(relation.right) - output_ids(relation.left)
@@ -439,6 +453,6 @@ def outer_references(relation: Relation) -> frozenset[int]:
 
 
 def all_ids(relation: Relation) -> Iterator[int]:
-    """Every column id made anywhere in the tree."""
+    """Yield the id of every output column of every operator in the tree."""
     for operator in operators(relation):
         yield from (column.id for column in output_columns(operator))

@@ -1,4 +1,4 @@
-"""The fast path of INSERT … VALUES says the same as the grammar, or gives up."""
+"""The fast path for INSERT … VALUES gives the same result as the grammar, or declines the statement."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_null_true_and_false_are_literals() -> None:
     assert mixed.kinds[0] == frozenset("bi")
 
 
-def test_numbers_with_a_point_stay_text() -> None:
+def test_non_integer_numbers_stay_strings() -> None:
     rows = rows_of("(1.50, 'x')")
     assert rows is not None
     assert rows.columns[0][0] == "1.50"
@@ -54,25 +54,25 @@ def test_numbers_with_a_point_stay_text() -> None:
         "(1, 'x'",
     ],
 )
-def test_anything_else_makes_it_give_up(row: str) -> None:
+def test_a_row_with_anything_but_simple_literals_is_declined(row: str) -> None:
     assert rows_of(row) is None
 
 
-def test_what_follows_the_rows_makes_it_give_up() -> None:
+def test_a_statement_with_anything_after_the_rows_is_declined() -> None:
     text = f"INSERT INTO t (a, b) VALUES {PADDING}"
     assert scan_insert(text + " ON CONFLICT DO NOTHING") is None
     assert scan_insert(text + "; SELECT 1") is None
     assert scan_insert(text + " ; ") is not None
 
 
-def test_names_fold_and_quoted_names_do_not() -> None:
+def test_unquoted_names_are_lower_cased_and_quoted_names_are_not() -> None:
     node = scan_insert(f'insert into S."T" (A, "B") values {PADDING}')
     assert node is not None
     assert node.name == ("s", "T")
     assert [target.parts for target in node.columns if isinstance(target, tree.Name)] == [("a",), ("B",)]
 
 
-def test_short_statements_take_the_grammar() -> None:
+def test_short_statements_are_parsed_by_the_grammar() -> None:
     (statement,) = parse("INSERT INTO t VALUES (1, 'a')")
     assert isinstance(statement.tree, statement_tree.InsertNode)
     assert statement.tree.rows is None

@@ -1,4 +1,4 @@
-"""What parses, what does not, and where the error is said to be. Places: what CrateDB 6.4.3 answers."""
+"""Tests which statements parse, and where syntax errors are reported. The positions are those of CrateDB 6.4.3."""
 
 from __future__ import annotations
 
@@ -116,14 +116,14 @@ def expression(text: str) -> tree.Node:
         'select "end", filter, rows, first_name, type, name, key, values from t',
     ],
 )
-def test_it_parses(text: str) -> None:
+def test_a_valid_statement_parses(text: str) -> None:
     assert len(parse(text)) == 1
 
 
 @pytest.mark.parametrize(
     "item", ["2", "'b'", "1.5e3", "2::text", "3 + 4", "'a' || 'b'", "(5)", "-1", "1 = 1", "'x' like 'y'", "1 and 2"]
 )
-def test_an_item_of_a_list_is_what_it_is_alone(item: str) -> None:
+def test_a_list_item_parses_to_the_same_node_as_on_its_own(item: str) -> None:
     alone, first, last = (expression(text) for text in (item, "7", "'z'"))
     listed = expression(f"[7, {item}, 'z']")
     assert isinstance(listed, tree.ArrayNode)
@@ -148,7 +148,9 @@ def test_an_item_of_a_list_is_what_it_is_alone(item: str) -> None:
         ("1 = any ((select [1]) || [2])", tree.Quantified),
     ],
 )
-def test_parentheses_around_queries_and_what_begins_with_one(text: str, kind: type[tree.Node]) -> None:
+def test_a_parenthesized_query_is_distinguished_from_an_expression_that_begins_with_one(
+    text: str, kind: type[tree.Node]
+) -> None:
     assert isinstance(expression(text), kind)
 
 
@@ -178,7 +180,7 @@ def test_parentheses_around_queries_and_what_begins_with_one(text: str, kind: ty
         ("kill", "1:5"),
     ],
 )
-def test_a_syntax_error_names_its_place(text: str, place: str) -> None:
+def test_a_syntax_error_reports_its_position(text: str, place: str) -> None:
     with pytest.raises(ParsingError, match=rf"^line {place}: "):
         parse(text)
 
@@ -205,14 +207,14 @@ def test_not_binds_looser_than_comparison_and_tighter_than_and() -> None:
     assert isinstance(node.operands[0], tree.Unary)
 
 
-def test_question_marks_count_from_the_left_and_numbers_name_themselves() -> None:
+def test_the_parameter_count_is_the_number_of_question_marks_or_the_highest_index() -> None:
     (marks,) = parse("select ?, ?")
     (numbers,) = parse("select $3, $1")
     assert marks.parameters == 2
     assert numbers.parameters == 3
 
 
-def test_the_text_of_a_statement_is_its_own_part() -> None:
+def test_each_statement_keeps_only_its_own_text() -> None:
     assert [statement.text for statement in parse(" select 1 ; select 'a;b' ;")] == ["select 1", "select 'a;b'"]
 
 
@@ -224,5 +226,5 @@ def test_intersect_binds_tighter_than_union() -> None:
     assert isinstance(query.body.right, tree.SetNode)
 
 
-def test_an_end_without_block_commits() -> None:
+def test_end_is_parsed_as_commit() -> None:
     assert parsed("end") == statement_tree.TransactionStatement(action="commit")

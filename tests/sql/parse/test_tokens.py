@@ -1,4 +1,4 @@
-"""Tokens, cursors, and the bounds checked before any recursion."""
+"""Tests of tokens, cursors, and the limits that are checked before any recursion."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_parameters_need_no_space_between_them() -> None:
     assert keys("values ($1,$2)") == ["values", "(", PARAMETER, ",", PARAMETER, ")"]
 
 
-def test_unquoted_names_fold_and_quoted_ones_do_not() -> None:
+def test_unquoted_names_are_lower_cased_and_quoted_names_are_not() -> None:
     assert texts('select Ab."Cd""e"') == ["select", "ab", ".", 'Cd"e']
 
 
@@ -41,7 +41,7 @@ def test_a_dollar_quoted_string_keeps_everything_in_it() -> None:
     assert texts("select $$it's; \"x$$, $t$a$$b$t$, 1") == ["select", "it's; \"x", ",", "a$$b", ",", "1"]
 
 
-def test_dollars_inside_other_strings_are_no_quotes() -> None:
+def test_dollar_signs_inside_other_strings_do_not_start_a_quote() -> None:
     assert texts("select '$$', \"$$\", 1 -- $$\n") == ["select", "$$", ",", "$$", ",", "1"]
 
 
@@ -55,7 +55,7 @@ def test_dollars_inside_other_strings_are_no_quotes() -> None:
         (r"E'\q\\'", "q\\"),
     ],
 )
-def test_escapes_count_in_e_strings_only(written: str, value: str) -> None:
+def test_escapes_are_decoded_only_in_e_strings(written: str, value: str) -> None:
     assert texts(f"select {written}") == ["select", value]
 
 
@@ -74,7 +74,7 @@ def test_statements_are_split_at_semicolons_outside_of_strings() -> None:
         ("select N'abc' + 1", "line 1:9: "),
     ],
 )
-def test_what_is_no_token_is_a_syntax_error_with_its_place(text: str, place: str) -> None:
+def test_a_lexical_error_reports_its_position(text: str, place: str) -> None:
     with pytest.raises(ParsingError, match=f"^{place}"):
         parse(text)
 
@@ -102,14 +102,14 @@ def test_long_chains_of_and_and_or_are_flat() -> None:
     parse("select " + " or ".join(f"a = {i}" for i in range(10_000)))
 
 
-def test_a_place_in_a_later_line_counts_lines_and_columns() -> None:
+def test_an_error_on_a_later_line_reports_its_line_and_column() -> None:
     with pytest.raises(ParsingError, match=r"^line 3:5: ") as caught:
         parse("select 1\nfrom t\n    ) x = 1")
     assert caught.value.position == len("select 1\nfrom t\n    ") + 1
 
 
 def test_the_rest_of_sqlglot_can_still_be_imported() -> None:
-    """Its tokenizer is imported without its package: whoever wants all of it gets it all the same."""
+    """The tokenizer is imported without its package, but a later import still loads the whole package."""
     script = (
         "import sys\n"
         "from cratepy.sql.parse.parser import parse\n"
@@ -123,7 +123,7 @@ def test_the_rest_of_sqlglot_can_still_be_imported() -> None:
 
 
 @pytest.mark.parametrize("text", ["1e", "4.9e-", "1e308.5", "1e5x", "1__0", "1_", "1.2.3"])
-def test_what_only_begins_like_a_number_is_refused(text: str) -> None:
+def test_a_malformed_number_is_refused(text: str) -> None:
     with pytest.raises(ParsingError):
         parse(f"select {text} from t")
 
@@ -137,7 +137,7 @@ def test_what_only_begins_like_a_number_is_refused(text: str) -> None:
         (r"E'\uD83D'", "half of a surrogate pair without the other"),
     ],
 )
-def test_strings_that_cannot_be_are_refused(text: str, message: str) -> None:
+def test_strings_with_invalid_escapes_are_refused(text: str, message: str) -> None:
     with pytest.raises(ParsingError, match=message):
         parse(f"select {text}")
 
@@ -148,8 +148,8 @@ def test_a_pair_of_surrogates_is_one_character() -> None:
 
 
 @pytest.mark.parametrize("text", ["/*" * 120_000, "$a$" + "/*" * 120_000, "$$" + "e'" * 100_001, "'" * 200_001])
-def test_what_does_not_end_is_read_once(text: str) -> None:
-    """Reading it again from every place took minutes."""
+def test_an_unterminated_string_or_comment_is_scanned_only_once(text: str) -> None:
+    """Rescanning it from every position would take minutes."""
     with pytest.raises(ParsingError):
         parse(f"select $b$ {text}")
     with pytest.raises((ParsingError, StatementTooComplex)):
@@ -168,6 +168,6 @@ def test_what_does_not_end_is_read_once(text: str) -> None:
         "select $" + "9" * 5_000,
     ],
 )
-def test_numbers_beyond_all_bounds_are_refused(text: str) -> None:
+def test_excessively_large_numbers_and_parameter_indexes_are_refused(text: str) -> None:
     with pytest.raises(ParsingError):
         parse(text)

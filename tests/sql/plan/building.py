@@ -1,4 +1,6 @@
-"""Relations, tables and cluster states made by hand, so that the planner is tested without parser and analyzer."""
+"""Builds relations, tables and cluster states directly, so that the planner is tested without the
+parser and analyzer.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,7 @@ def definition(name: str) -> TableDefinition:
 
 
 def state(nodes: int = 3, shards: int = 6, *, only_on: str | None = None) -> ClusterState:
-    """Nodes n1, n2, …; every table's shards spread over them, or all on one."""
+    """Return a cluster of nodes n1, n2, …, with each table's shards spread over them or all on ``only_on``."""
     names = [f"n{i + 1}" for i in range(nodes)]
     infos = {
         name: NodeInfo(id=name, name=name, ephemeral_id="e", host="h", transport_port=1, http_port=2, psql_port=3)
@@ -64,7 +66,7 @@ def state(nodes: int = 3, shards: int = 6, *, only_on: str | None = None) -> Clu
 
 
 class Builder:
-    """Makes operators whose columns get the next free ids; columns are named ``ta.id``."""
+    """Builds operators and gives their columns fresh ids. Columns are looked up by names such as ``ta.id``."""
 
     def __init__(self) -> None:
         self.ids = count(1)
@@ -164,5 +166,5 @@ def names(relation: Relation) -> list[str]:
 
 
 def plain(text: str) -> str:
-    """Tree text without connectors, to look for a line."""
+    """Return EXPLAIN text without the tree-drawing characters, for searching it."""
     return re.sub(r"[└├│]", " ", text)

@@ -1,4 +1,4 @@
-"""Random relations of all shapes, from a seed; every one has an answer that does not depend on the order of rows."""
+"""Generates seeded random relations of all shapes, whose results do not depend on the order of rows."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from tests.sql.plan.building import Builder, aggregate, both, call, count_all, e
 
 
 def random_relation(chance: random.Random) -> Relation:
-    """A relation of up to some ten operators whose columns are integers."""
+    """Return a random relation of up to about ten operators, with integer columns."""
     return Maker(chance).relation(chance.randint(1, 4))
 
 
 class Maker:
-    """Makes operators over operators, with fresh ids."""
+    """Generates random operator trees with fresh column ids."""
 
     def __init__(self, chance: random.Random) -> None:
         self.chance = chance
@@ -130,7 +130,7 @@ class Maker:
 
     def top(self, depth: int) -> Relation:
         child = self.relation(depth)
-        # All columns are keys, so that which rows are first is no question.
+        # Sort by all columns, so that the first rows are well defined.
         keys = tuple(SortKey(Column(c.id, c.name, c.type), self.chance.random() < 0.5) for c in output_columns(child))
         offset = lit(self.chance.randint(0, 3), BIGINT) if self.chance.random() < 0.4 else None
         return Limit(Sort(child, keys), lit(self.chance.randint(0, 9), BIGINT), offset)

@@ -1,8 +1,8 @@
-"""Runs relations and plans on DuckDB: an oracle for "the plan gives what the relation gives".
+"""Runs relations and plans on DuckDB, as an oracle for checking that a plan returns the same rows as its relation.
 
-A relation is rendered as nested SELECTs whose columns are ``c<id>``, so that names never collide and an outer column is
-found by its name alone. A plan is run phase by phase and node by node on what is there: a node's shards, and what the
-exchanges brought it. Rows are compared as multisets.
+A relation is rendered as nested SELECTs whose columns are ``c<id>``, so names never collide and an outer column is
+found by its name alone. A plan is run phase by phase and node by node, on that node's shards and the rows that
+exchanges delivered to it. Rows are compared as multisets.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ DUCK_TYPES = {"integer": "INTEGER", "bigint": "BIGINT", "text": "VARCHAR", "doub
 
 
 def table_rows(name: str, count: int = 23) -> list[Row]:
-    """Small numbers that often meet, with NULLs among them; the first column is unique."""
+    """Return a table's test rows: small, often repeated values with some NULLs. The first column is unique."""
     rows: list[Row] = []
     for i in range(count):
         values: list[Any] = [i]
@@ -80,7 +80,7 @@ _DUCK = duckdb.connect(":memory:", config={"threads": 1})
 
 
 class Oracle:
-    """DuckDB and the slots of subqueries that ran already."""
+    """Runs relations on DuckDB, and holds the values of the subqueries that have already run."""
 
     def __init__(self) -> None:
         self.duck = _DUCK
@@ -90,7 +90,7 @@ class Oracle:
         return self.duck.execute(self._sql(relation, source)).fetchall()
 
     def table(self, columns: Sequence[OutputColumn], rows: Sequence[Row]) -> str:
-        """A source of these rows."""
+        """Return a SQL FROM item that produces these rows."""
         names = ", ".join(f"c{c.id}" for c in columns) or "none"
         if not rows:
             nulls = ", ".join(f"{_literal(None, c.type)} AS c{c.id}" for c in columns) or "1 AS none"
@@ -279,21 +279,21 @@ def _literal(value: Any, data_type: DataType) -> str:
 
 
 class Cluster:
-    """The rows of every shard, and plans run over them."""
+    """A simulated cluster that runs plans over the rows of each shard."""
 
     def __init__(self, shards: int) -> None:
         self.shards = shards
         self.oracle = Oracle()
 
     def answer(self, relation: Relation) -> list[Row]:
-        """What the relation gives, run whole."""
+        """Return the rows of the relation, evaluated as a whole."""
         return self.oracle.run(relation, lambda leaf: self._table(leaf, None))
 
     def execute(self, plan: QueryPlan) -> list[Row]:
-        """What the plan gives, run in its phases."""
+        """Return the rows of the plan, evaluated phase by phase."""
         for subplan in plan.subplans:
             self.oracle.values[subplan.slot] = _subquery_value(subplan.kind, self.execute(subplan.plan))
-        #: (phase, node) → rows waiting there.
+        #: The rows that have been delivered, by (sending phase, receiving node).
         inbox: dict[tuple[int, str], list[Row]] = {}
         rows: list[Row] = []
         for phase in plan.phases:
@@ -354,7 +354,7 @@ def _subquery_value(kind: str, rows: list[Row]) -> Any:
 
 
 def multiset(rows: Sequence[Row]) -> list[str]:
-    """Rows in an order of their own."""
+    """Return the rows in a canonical order and form, for comparison."""
     return sorted(repr(tuple(_plain(value) for value in row)) for row in rows)
 
 

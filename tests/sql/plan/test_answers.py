@@ -1,6 +1,6 @@
-"""A plan gives what its relation gives: every case, and many seeded random relations, run on an oracle.
+"""A plan returns the same rows as its relation, for every fixed case and for seeded random relations, on an oracle.
 
-Wherever the shards are and whatever is thought about sizes, the answer may not change.
+The result must not depend on where the shards are or on the size estimates.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ SITUATIONS = (
     ("all on another", "unknown"),
     ("two shards", "unknown"),
 )
-#: As many as take a few seconds; thousands were run once.
+#: Enough seeds for a few seconds. Thousands have been run once.
 SEEDS = 16
-#: Cases whose answer depends on the order in which rows come.
+#: The cases whose result depends on the order in which rows arrive.
 UNDETERMINED = {"limit", "top_n", "top_groups", "window", "global_window"}
 
 
@@ -70,8 +70,8 @@ def test_random_relation_gives_the_same_rows_however_it_is_distributed(seed: int
     _check(random_relation(random.Random(seed)))
 
 
-def test_gets_and_counts_are_found_in_none_of_them_by_mistake() -> None:
-    """Random relations have no pinned keys: what is taken for a get or a count would be wrong."""
+def test_no_random_relation_is_mistaken_for_a_read_by_key_or_a_row_count() -> None:
+    """Random relations with several scans pin no keys, so a direct read would be wrong."""
     for seed in range(SEEDS):
         relation = random_relation(random.Random(seed))
         if sum(isinstance(node, Scan) for node in operators(relation)) > 1:

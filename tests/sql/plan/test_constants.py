@@ -1,4 +1,4 @@
-"""Folding: what is computed while planning, what fails the statement, and what is left alone."""
+"""Tests of constant folding: what is evaluated during planning, what fails the statement, and what is left alone."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.sql.plan.building import Builder, call, eq, gt, lit, parameter, where
 
 
 class Folder:
-    """Computes + and / of integer literals and counts how often it is asked."""
+    """A fold function for +, / and = of integer literals, which records the expressions that it receives."""
 
     def __init__(self) -> None:
         self.asked: list[Expression] = []
@@ -55,7 +55,7 @@ def _folded(expression: Expression) -> str:
     return operator_text(fold_constants(project, Folder()))
 
 
-def test_the_largest_constant_call_is_folded_in_one_question() -> None:
+def test_the_largest_constant_call_is_folded_as_a_whole() -> None:
     b = Builder()
     scan = b.scan("ta")
     fold = Folder()
@@ -79,7 +79,7 @@ def test_an_untaken_branch_is_never_computed() -> None:
     assert _folded(case) == "Eval[2 AS value]"
 
 
-def test_a_branch_that_may_be_taken_stays_if_it_fails() -> None:
+def test_a_failing_branch_that_may_be_taken_is_left_unfolded() -> None:
     column = Column(1, "id", INTEGER)
     case = Case((Branch(eq(column, lit(0)), BROKEN),), lit(1), INTEGER)
     assert _folded(case) == "Eval[CASE WHEN (id = 0) THEN (1 / 0) ELSE 1 END AS value]"
@@ -97,7 +97,7 @@ def test_a_first_argument_is_always_computed() -> None:
         _folded(call("coalesce", BROKEN, lit(1), to=INTEGER))
 
 
-def test_set_returning_calls_keep_their_call_and_lose_constant_work() -> None:
+def test_a_set_returning_call_is_kept_and_its_arguments_are_folded() -> None:
     b = Builder()
     scan = b.scan("ta")
     series = call("generate_series", lit(1), _plus(lit(1), lit(2)), to=INTEGER)

@@ -1,4 +1,4 @@
-"""Which queries are read by key or counted without phases."""
+"""Tests which queries become a read by key or a row count."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.sql.plan.test_physical import planned
 
 
 class Table(Builder):
-    """A builder that has scanned a table."""
+    """A builder that starts with a scan of one table."""
 
     def __init__(self, name: str = "ta") -> None:
         super().__init__()
@@ -64,7 +64,7 @@ def _sources(read: KeyRead) -> list[str]:
     return [column.source for column in read.columns]
 
 
-def test_equality_with_a_parameter_is_a_get_of_plain_columns() -> None:
+def test_equality_with_a_parameter_is_a_read_by_key() -> None:
     b = Table()
     plan = _get(b, eq(b["ta.id"], parameter(0, INTEGER)))
     assert _keys(plan) == [["$1"]]
@@ -73,12 +73,12 @@ def test_equality_with_a_parameter_is_a_get_of_plain_columns() -> None:
     assert plan.filter is None
 
 
-def test_the_value_may_stand_on_the_left() -> None:
+def test_the_value_may_be_on_the_left_of_the_equality() -> None:
     b = Table()
     assert _keys(_get(b, eq(lit(3), b["ta.id"]))) == [["3"]]
 
 
-def test_in_or_and_any_give_several_keys_each_once() -> None:
+def test_in_or_and_any_give_a_list_of_distinct_keys() -> None:
     b = Table()
     assert _keys(_get(b, InList(b["ta.id"], (lit(1), lit(2), lit(1))))) == [["1"], ["2"]]
     assert _keys(_get(b, either(eq(b["ta.id"], lit(1)), eq(b["ta.id"], lit(2))))) == [["1"], ["2"]]
@@ -119,7 +119,7 @@ def test_the_rest_of_the_filter_is_the_residual() -> None:
     assert [column.name for column in plan.columns] == ["id", "a", "b"]
 
 
-def test_two_demands_on_one_key_are_tested_on_the_row() -> None:
+def test_a_second_restriction_of_the_key_is_evaluated_on_the_row() -> None:
     b = Table()
     plan = _get(b, eq(b["ta.id"], parameter(0, INTEGER)), eq(b["ta.id"], parameter(1, INTEGER)))
     assert _keys(plan) == [["$1"]]
@@ -127,13 +127,13 @@ def test_two_demands_on_one_key_are_tested_on_the_row() -> None:
     assert "$2" in expression_text(plan.filter)
 
 
-def test_a_branch_without_key_makes_it_a_query() -> None:
+def test_an_or_branch_without_a_key_forces_a_scan() -> None:
     b = Table()
     filtered = where(b.last, either(eq(b["ta.id"], lit(1)), gt(b["ta.a"], lit(5))))
     assert _is_searched(b.project(filtered, b["ta.id"]))
 
 
-def test_computed_columns_are_the_projection() -> None:
+def test_computed_columns_become_a_projection_above_the_read() -> None:
     b = Table()
     twice = b.item(call("op_*", b["ta.a"], lit(2), to=INTEGER), "twice")
     plan = _plan(b.project(where(b.last, eq(b["ta.id"], lit(1))), twice))
@@ -151,14 +151,14 @@ def test_the_same_column_twice_has_two_ids() -> None:
     assert len({column.id for column in plan.columns}) == 2
 
 
-def test_order_and_limit_mean_nothing_for_one_row() -> None:
+def test_order_by_and_limit_are_dropped_for_a_single_key() -> None:
     b = Table()
     one = where(b.last, eq(b["ta.id"], lit(1)))
     plan = _plan(limit(order(b.project(one, b["ta.id"]), b["ta.id"]), 10))
     assert isinstance(plan.phases[0].relation, KeyRead)
 
 
-def test_rows_of_several_keys_are_sorted_and_cut() -> None:
+def test_the_rows_of_several_keys_are_sorted_and_limited() -> None:
     b = Table()
     two = where(b.last, InList(b["ta.id"], (lit(1), lit(2))))
     given = _plan(limit(order(b.project(two, b["ta.a"], b["ta.id"]), b["ta.id"]), 5, 1)).phases[0].relation
@@ -166,7 +166,7 @@ def test_rows_of_several_keys_are_sorted_and_cut() -> None:
     assert isinstance(given.child, Sort)
     assert isinstance(given.child.child, KeyRead)
     assert [column.name for column in given.child.child.columns] == ["a", "id"]
-    # What is sorted by is not given.
+    # The sort key is not in the output.
     given = _plan(b.project(order(two, b["ta.a"]), b["ta.id"])).phases[0].relation
     assert isinstance(given, Project)
     assert isinstance(given.child, Sort)
@@ -190,26 +190,26 @@ def test_the_id_is_a_key_of_any_table() -> None:
     assert _sources(plan) == ["c3"]
 
 
-def test_too_many_keys_are_a_query(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_keys_force_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PRIMARY_KEY_GETS_MAX", 3)
     b = Table()
     many = InList(b["ta.id"], tuple(lit(i) for i in range(4)))
     assert _is_searched(b.project(where(b.last, many), b["ta.id"]))
 
 
-def test_a_value_of_another_kind_is_no_key() -> None:
+def test_a_value_of_another_type_is_not_used_as_a_key() -> None:
     b = Table()
     assert _is_searched(b.project(where(b.last, eq(b["ta.id"], lit(1, BIGINT))), b["ta.id"]))
 
 
-def test_count_of_a_whole_table_is_a_count() -> None:
+def test_the_count_of_a_whole_table_is_a_row_count() -> None:
     b = Table()
     plan = _plan(b.group(b.last, [], b.item(count_all(), "n")))
     assert isinstance(plan.phases[0].relation, RowCount)
     assert [column.name for column in plan.columns] == ["n"]
 
 
-def test_count_with_filter_or_group_is_a_query() -> None:
+def test_a_count_with_a_filter_or_groups_needs_a_scan() -> None:
     b = Table()
     assert _is_searched(b.group(where(b.last, gt(b["ta.a"], lit(1))), [], b.item(count_all(), "n")))
     b = Table()
@@ -228,7 +228,7 @@ def any_of(operand: Expression, array: Expression) -> Expression:
     return call("op_any_=", operand, array)
 
 
-def test_any_of_an_array_parameter_is_a_get_of_its_elements() -> None:
+def test_any_of_an_array_parameter_reads_its_elements_by_key() -> None:
     b = Table()
     plan = _get(b, any_of(b["ta.id"], parameter(0, array_of(INTEGER))))
     assert plan.keys == ()
@@ -236,7 +236,7 @@ def test_any_of_an_array_parameter_is_a_get_of_its_elements() -> None:
     assert plan.filter is None
 
 
-def test_conditions_beside_the_array_are_tested_on_the_rows() -> None:
+def test_other_conditions_next_to_a_key_array_are_evaluated_on_the_rows() -> None:
     b = Table()
     plan = _get(b, any_of(b["ta.id"], parameter(0, array_of(INTEGER))), gt(b["ta.b"], lit(5)))
     assert plan.key_list is not None
@@ -256,7 +256,7 @@ def test_a_key_compared_as_a_wider_integer_is_the_same_key() -> None:
     assert _is_searched(searched), "the text of a number is not the number"
 
 
-def test_the_rows_of_an_array_are_sorted_and_cut() -> None:
+def test_the_rows_of_a_key_array_are_sorted_and_limited() -> None:
     b = Table()
     rows = where(b.last, any_of(b["ta.id"], parameter(0, array_of(INTEGER))))
     plan = _plan(limit(order(b.project(rows, b["ta.id"]), b["ta.id"]), 1))

@@ -1,4 +1,4 @@
-"""Groups made before a join: when, how it looks, and that answers stay the same."""
+"""Tests of eager aggregation: when it applies, the plan that it produces, and that results stay the same."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _groups_below_joins(relation: Relation) -> int:
 
 
 def _star(b: Builder) -> Relation:
-    """Facts tb, joined to ta by reference and to tc by a second one."""
+    """Return an aggregation over a star schema, in which the fact table tb refers to both ta and tc."""
     joined = b.equal_join(_joined(b), b.scan("tc"), "tb.c", "tc.id")
     items = b.item(count_all(), "n"), b.item(aggregate("sum", b["tb.c"], BIGINT), "s")
     return b.group(joined, [b["ta.b"], b["tc.e"]], *items)
@@ -65,13 +65,13 @@ def _is_group_of_scan(node: Relation) -> bool:
     ],
     ids=["nothing known", "other side unknown", "too many groups", "few rows"],
 )
-def test_nothing_changes_unless_groups_are_surely_few(rows: dict[str, int]) -> None:
+def test_nothing_changes_unless_the_groups_are_certain_to_be_few(rows: dict[str, int]) -> None:
     b = Builder()
     relation = b.group(_joined(b), [b["ta.b"]], b.item(count_all(), "n"))
     assert _early(relation, rows) == relation
 
 
-def test_a_key_of_the_facts_that_refers_to_nothing_keeps_the_rows_as_they_are() -> None:
+def test_a_fact_key_with_unbounded_distinct_values_prevents_eager_aggregation() -> None:
     b = Builder()
     relation = b.group(_joined(b), [b["tb.d"]], b.item(count_all(), "n"))
     assert _early(relation, STAR) == relation
@@ -94,7 +94,7 @@ def test_aggregates_that_need_the_joined_rows_are_left_alone(what: str) -> None:
 @pytest.mark.parametrize("kind", ["inner", "left", "right", "full", "semi", "anti"])
 @pytest.mark.parametrize("is_swapped", [False, True])
 @pytest.mark.parametrize("has_keys", [False, True])
-def test_answers_are_the_same_for_every_kind_of_join(kind: str, is_swapped: bool, has_keys: bool) -> None:
+def test_results_are_the_same_for_every_kind_of_join(kind: str, is_swapped: bool, has_keys: bool) -> None:
     b = Builder()
     facts, names = b.scan("tb"), b.scan("ta")
     on = (
@@ -122,15 +122,15 @@ def test_answers_are_the_same_for_every_kind_of_join(kind: str, is_swapped: bool
     _check(b.group(joined, [key] if has_keys else [], *items), STAR)
 
 
-def test_a_star_is_answered_the_same() -> None:
+def test_a_star_join_gives_the_same_result() -> None:
     _check(_star(Builder()), STAR)
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_random_relations_are_answered_the_same_when_all_that_can_be_is_grouped_early(
+def test_random_relations_give_the_same_results_when_eager_aggregation_is_forced(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hundreds were run once."""
+    """Hundreds of seeds have been run once."""
     monkeypatch.setattr(limits, "EARLY_GROUPING_ROWS_MIN", 0)
     monkeypatch.setattr(limits, "EARLY_GROUPING_FACTOR", -1)
     _check(random_relation(random.Random(seed)), STAR)

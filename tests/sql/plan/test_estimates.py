@@ -1,4 +1,4 @@
-"""What is known about sizes, and what unknown means."""
+"""Tests of upper row estimates, and of how unknown sizes are treated."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_filters_do_not_lower_the_estimate() -> None:
     assert KNOWN.rows(where(scan, gt(b["ta.a"], lit(1)))) == 1_000
 
 
-def test_sizes_of_operators() -> None:
+def test_each_operator_has_the_expected_row_estimate() -> None:
     b = Builder()
     ta, tb, tc = b.scan("ta"), b.scan("tb"), b.scan("tc")
     on = eq(b["ta.id"], b["tb.ta_id"])
@@ -39,7 +39,7 @@ def test_sizes_of_operators() -> None:
     assert KNOWN.rows(_system("nodes")(b)) == SYSTEM_TABLE_ROWS
 
 
-def test_the_bound_of_a_broadcast() -> None:
+def test_small_and_large_follow_the_broadcast_and_gather_limits() -> None:
     scan = Builder().scan("ta")
     assert Estimates({"uuid-ta": limits.BROADCAST_ROWS_MAX}).is_small(scan)
     assert Estimates({"uuid-ta": limits.GATHERED_ROWS_MAX + 1}).is_large(scan)

@@ -1,4 +1,4 @@
-"""Which joins come first, what is left as it was written, and that the rows are the same."""
+"""Tests which joins come first, when the written order is kept, and that the rows stay the same."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ KNOWN = Estimates(SIZES, state().tables)
 
 
 def order(relation: Relation) -> str:
-    """The tables as they are joined: ``((ta tb) × tc)``."""
+    """Format the join order of a relation, such as ``((ta tb) × tc)``."""
     if isinstance(relation, Scan):
         return relation.table.name
     if not isinstance(relation, Join):
@@ -36,7 +36,10 @@ def order(relation: Relation) -> str:
 
 
 def joined(b: Builder, *tables: str) -> Relation:
-    """A comma list; a table may stand in it more than once: ``ta``, ``ta2``."""
+    """Return the cross join of these tables.
+
+    A table may occur several times under aliases such as ``ta`` and ``ta2``.
+    """
     result: Relation = b.scan(tables[0][:2], alias=tables[0])
     for name in tables[1:]:
         result = Join("cross", result, b.scan(name[:2], alias=name), None)
@@ -68,19 +71,19 @@ def test_explain_shows_the_order_and_the_rule() -> None:
     assert depths["tc"] < depths["tb"] == depths["ta"]
 
 
-def test_equalities_come_before_products_and_the_smallest_are_multiplied_first() -> None:
+def test_equi_joins_come_before_cross_products_and_the_smallest_tables_are_crossed_first() -> None:
     b = Builder()
     written = on(joined(b, "tc", "tp", "ta", "ta2", "tb"), eq(b["tb.id"], b["tc.tb_id"]))
     assert order(order_joins(written, KNOWN)) == "((tc tb) × (tp × (ta × ta)))"
 
 
-def test_a_condition_that_is_no_equality_comes_before_a_product() -> None:
+def test_a_non_equi_join_comes_before_a_cross_product() -> None:
     b = Builder()
     written = on(joined(b, "ta", "tb", "tp"), gt(b["ta.a"], b["tp.p"]))
     assert order(order_joins(written, KNOWN)) == "((ta tp) × tb)"
 
 
-def test_an_outer_join_is_a_member_and_stays_whole() -> None:
+def test_an_outer_join_is_not_taken_apart() -> None:
     b = Builder()
     outer = b.equal_join(b.scan("tc"), b.scan("tb"), "tc.tb_id", "tb.id", "left")
     product = Join("cross", outer, b.scan("tp"), None)
@@ -88,7 +91,7 @@ def test_an_outer_join_is_a_member_and_stays_whole() -> None:
     assert order(order_joins(written, KNOWN)) == "(((tc left tb) ta) × tp)"
 
 
-def test_the_written_order_stays_without_much_to_gain() -> None:
+def test_the_written_order_stays_if_there_is_little_to_gain() -> None:
     b = Builder()
     tb, tp, ta = b.scan("tb"), b.scan("tp"), b.scan("ta")
     star = b.equal_join(b.equal_join(tb, tp, "tb.c", "tp.id"), ta, "tb.ta_id", "ta.id")
@@ -103,7 +106,7 @@ def test_the_written_order_stays_if_the_size_of_a_table_is_not_known() -> None:
     assert order_joins(written, Estimates({"uuid-ta": 100, "uuid-tc": 1_000_000})) is written
 
 
-def test_what_can_raise_is_asked_last() -> None:
+def test_a_condition_that_can_raise_is_evaluated_last() -> None:
     b = Builder()
     written = joined(b, "ta", "ta2", "tb")
     risky = gt(call("/", b["ta.a"], b["ta2.a"], to=b["ta.a"].type), lit(1))
@@ -112,7 +115,9 @@ def test_what_can_raise_is_asked_last() -> None:
     assert last.condition == risky
 
 
-def test_many_joins_keep_all_conditions_when_few_candidates_are_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_joins_keep_all_conditions_when_few_candidate_pairs_are_considered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(limits, "JOIN_CANDIDATES_MAX", 2)
     b = Builder()
     names = [f"ta{number}" for number in range(40)]
@@ -147,7 +152,7 @@ def _key(chance: random.Random, relation: Relation) -> Column:
 
 @pytest.mark.parametrize("seed", range(16))
 def test_joins_in_any_order_give_the_same_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every tree is put in the new order, whatever it promises."""
+    """Every tree is reordered, whatever the estimated gain."""
     monkeypatch.setattr(limits, "JOIN_ORDER_GAIN_MIN", 0)
     written = _random_joins(seed)
     wanted = multiset(Cluster(6).answer(written))

@@ -1,4 +1,4 @@
-"""A subscript of a stored object is a column of the scan wherever its object comes unchanged from there."""
+"""A subscript of a stored object becomes a scan column wherever the object comes unchanged from the scan."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def item(number: int, expression: Expression) -> Item:
     return Item(number, f"x{number}", expression)
 
 
-def test_filters_projections_groups_and_sorts_read_leaves() -> None:
+def test_filters_projections_groups_and_sorts_read_subcolumns() -> None:
     filtered = Filter(scan(OBJ, N), equal(part(OBJ, "b", "c", to=TEXT), "x"))
     grouped = Aggregation(
         filtered,
@@ -82,12 +82,12 @@ def test_filters_projections_groups_and_sorts_read_leaves() -> None:
     assert sorted(sources(apply_rules(grouped, []))) == ["c5['a']", "c5['b']['c']", "c5['l']['c']"]
 
 
-def test_the_whole_object_stays_where_it_is_asked_for() -> None:
+def test_the_whole_object_is_still_read_where_it_is_needed() -> None:
     tree = Filter(scan(OBJ), equal(part(OBJ, "a", to=BIGINT), 1))
     assert sorted(sources(apply_rules(tree, []))) == ["c5", "c5['a']"]
 
 
-def test_a_leaf_is_one_column_however_often_it_is_named() -> None:
+def test_a_subcolumn_is_read_once_however_often_it_is_referenced() -> None:
     both = Call("op_and", (equal(part(OBJ, "a", to=BIGINT), 1), equal(part(OBJ, "a", to=BIGINT), 2)), BOOLEAN)
     tree = Project(Filter(scan(OBJ), both), (item(10, part(OBJ, "a", to=BIGINT)),))
     taken = take_leaves(tree)
@@ -96,7 +96,7 @@ def test_a_leaf_is_one_column_however_often_it_is_named() -> None:
     assert sources(again).count("c5['a']") == 1
 
 
-def test_projections_on_the_way_pass_the_leaf_on() -> None:
+def test_intermediate_projections_pass_the_subcolumn_through() -> None:
     between = Project(scan(OBJ, N), (Item(1, "o", OBJ),))
     tree = Filter(between, equal(part(OBJ, "a", to=BIGINT), 1))
     taken = take_leaves(tree)
@@ -104,7 +104,7 @@ def test_projections_on_the_way_pass_the_leaf_on() -> None:
     assert output_columns(taken) == output_columns(tree)
 
 
-def test_both_sides_of_a_join_have_their_own_leaves() -> None:
+def test_both_sides_of_a_join_have_their_own_subcolumns() -> None:
     left, right = part(OBJ, "a", to=BIGINT), part(P, "a", to=BIGINT)
     tree = Join("left", scan(OBJ), scan(P), Call("op_=", (left, right), BOOLEAN))
     taken = take_leaves(Project(tree, (item(10, part(P, "b", "c", to=TEXT)),)))
@@ -112,7 +112,7 @@ def test_both_sides_of_a_join_have_their_own_leaves() -> None:
     assert sources(taken) == ["c5", "c5['a']", "c7", "c7['a']", "c7['b']['c']"]
 
 
-def test_what_is_no_leaf_stays_a_subscript() -> None:
+def test_a_path_without_a_subcolumn_stays_a_subscript() -> None:
     for path, kind in ((("i", "k"), BIGINT), (("b",), INNER), (("a", "z"), BIGINT)):
         tree = Filter(scan(OBJ), equal(part(OBJ, *path, to=kind), None))
         assert take_leaves(tree) is tree

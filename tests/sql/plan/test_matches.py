@@ -1,4 +1,4 @@
-"""Plans of MATCH, as EXPLAIN shows them: what is asked of the text index and what is read."""
+"""Tests of MATCH plans: which predicates go to the text index, and which columns are read."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.sql.plan.building import state
 
 
 def _with_text(cluster: ClusterState) -> ClusterState:
-    """Table ta has full-text columns title and body, and a plain index of g."""
+    """Return the cluster with full-text columns title and body in table ta, and a plain index on g."""
     table = cluster.tables["uuid-ta"]
     definition: TableDefinition = msgspec.structs.replace(
         table.definition,
@@ -69,7 +69,7 @@ def scan_of(text: str) -> Scan:
 MATCH_TITLE = "MATCH((title NULL), 'x') USING best_fields WITH ({})"
 
 
-def test_a_conjunct_is_asked_of_the_index_and_the_rest_stays_a_filter() -> None:
+def test_a_match_conjunct_goes_to_the_index_and_the_rest_stays_a_filter() -> None:
     assert explained("select id from ta where n > 1 and match(title, 'x')") == (
         f"Eval[id]\n  └ Collect[doc.ta | [n, id] | ({MATCH_TITLE} AND (n > 1))]"
     )
@@ -85,26 +85,26 @@ def test_below_or_and_not_a_match_is_a_column(condition: str) -> None:
     assert "_match_0" in [column.source for column in scan.columns]
 
 
-def test_the_best_by_score_are_asked_of_the_index() -> None:
+def test_a_top_k_by_score_is_pushed_into_the_scan() -> None:
     assert explained("select id, _score from ta where match(title, 'x') order by _score desc limit 10 offset 5") == (
         f"Limit[10::bigint;5::bigint]\n  └ OrderBy[_score DESC]\n    └ Collect[doc.ta | [id, _score] | {MATCH_TITLE} | "
         "best 15::bigint by _score]"
     )
 
 
-def test_the_order_of_equal_scores_needs_all_of_them() -> None:
+def test_a_secondary_sort_key_needs_all_rows_with_tied_scores() -> None:
     scan = scan_of("select id from ta where match(title, 'x') order by _score desc, id limit 10")
     assert scan.best is not None
     assert scan.best.with_ties
 
 
-def test_a_filter_beside_the_match_is_tested_on_the_best() -> None:
+def test_a_filter_next_to_the_match_is_evaluated_during_the_top_k_search() -> None:
     scan = scan_of("select id from ta where match(title, 'x') and n = 1 order by _score desc limit 10")
     assert scan.best is not None
     assert scan.best.tests_filter
 
 
-def test_a_parameter_as_the_limit_is_known_when_the_statement_runs() -> None:
+def test_a_top_k_limit_may_be_a_parameter() -> None:
     scan = scan_of("select id from ta where match(title, $1) order by _score desc limit $2")
     assert scan.best is not None
     assert not scan.best.with_ties
@@ -121,11 +121,11 @@ def test_a_parameter_as_the_limit_is_known_when_the_statement_runs() -> None:
         "select id from ta where match(title, 'x') order by id, _score desc limit 10",
     ],
 )
-def test_other_orders_and_filters_take_all_that_match(text: str) -> None:
+def test_other_orders_and_filters_read_all_matching_rows(text: str) -> None:
     assert scan_of(text).best is None
 
 
-def test_every_node_gives_its_best() -> None:
+def test_every_node_returns_its_own_top_k() -> None:
     query = plan("select id from ta where match(title, 'x') order by _score desc limit 10", 3)
     assert isinstance(query, QueryPlan)
     (scan,) = [operator for operator in operators(query.phases[0].relation) if isinstance(operator, Scan)]
@@ -139,11 +139,11 @@ def test_counting_matches_reads_no_column() -> None:
     assert [column.source for column in scan_of(text).columns] == ["_match_0"]
 
 
-def test_a_key_with_a_match_is_searched() -> None:
+def test_a_key_filter_with_a_match_needs_a_scan() -> None:
     assert direct_leaf(plan("select title from ta where id = 1 and match(title, 'x')")) is None
 
 
-def test_a_match_nobody_asks_for_is_not_computed() -> None:
+def test_an_unused_match_is_not_computed() -> None:
     scan = scan_of("select id from ta where n = 1 and (match(title, 'x') or true)")
     assert scan.matches == ()
 
@@ -154,7 +154,7 @@ def test_a_delete_finds_its_rows_by_the_index() -> None:
     assert [column.source for column in scan.columns] == ["c4", "_id", "_seq_no", "_primary_term"]
 
 
-def test_a_join_asks_the_index_of_its_side() -> None:
+def test_a_join_uses_the_text_index_of_its_input() -> None:
     text = explained("select ta.id from ta left join tb on ta.id = tb.ta_id where match(ta.title, 'x')")
     assert f"Collect[doc.ta | [id] | {MATCH_TITLE}]" in text
 
@@ -167,7 +167,7 @@ def test_a_scan_knows_the_exact_indexes_of_its_table() -> None:
     assert scan_of("select id from ta where g = 'x'").exact_indexes == (("c5", "c6"),)
 
 
-def test_one_of_several_matches_is_asked_of_the_index_too() -> None:
+def test_an_or_of_several_matches_also_goes_to_the_index() -> None:
     text = "select id from ta where (match(title, 'x') or match(body, 'y')) {} order by _score desc limit 5"
     scan = scan_of(text.format(""))
     assert scan.any_of == ("_match_0", "_match_1")

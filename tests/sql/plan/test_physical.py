@@ -1,4 +1,4 @@
-"""Physical plans as text, on one node and on three; and the shards that cannot be read."""
+"""Tests of physical plans on one node and on three, and of shards that cannot be read."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ from tests.sql.plan.building import (
 
 
 def unfolded(expressions: Sequence[Expression]) -> list[Expression]:
-    """A fold that knows no functions."""
+    """Return the expressions unchanged, as a fold function that evaluates nothing."""
     return list(expressions)
 
 
@@ -324,7 +324,7 @@ def test_small_side_is_broadcast(golden: Callable[[str, str], None]) -> None:
 
 
 def test_small_left_side_of_left_join_is_not_broadcast() -> None:
-    """Every node would give its unmatched rows."""
+    """Every node would return its unmatched rows."""
     rows = {"uuid-ta": 1_000, "uuid-tb": 3_000_000}
     plan = planned(_equi_join("left")(Builder()), state(3), rows).plan
     assert isinstance(plan, QueryPlan)
@@ -352,7 +352,7 @@ def test_shard_without_a_primary_is_an_error_that_names_it() -> None:
         planned(_scan(Builder()), _with_shard_2(state="unassigned", node_id=None))
 
 
-def test_a_shard_that_its_node_is_opening_is_read_there() -> None:
+def test_an_initializing_shard_is_read_on_its_node() -> None:
     as_usual = planned(_scan(Builder()), state(3)).plan
     assert planned(_scan(Builder()), _with_shard_2(state="initializing")).plan == as_usual
 
@@ -373,7 +373,7 @@ def test_other_tables_shards_do_not_matter() -> None:
     planned(_scan(Builder()), msgspec.structs.replace(cluster, tables={**cluster.tables, "uuid-tb": table}))
 
 
-def test_float_keys_are_not_partitioned_by() -> None:
+def test_rows_are_not_partitioned_by_float_keys() -> None:
     """0.0 and -0.0 are equal and have different bits."""
     b = Builder()
     left, right = b.scan("ta"), b.scan("ta", alias="t2")

@@ -1,4 +1,4 @@
-"""Statements to plans: what is put where, and what EXPLAIN shows."""
+"""Tests of the plans of each kind of statement, and of EXPLAIN output."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_a_query_has_its_columns_and_tables() -> None:
     assert planned.columns == planned.plan.columns
 
 
-def test_insert_of_values_is_as_analyzed_and_insert_from_query_has_phases() -> None:
+def test_insert_from_values_keeps_its_analyzed_plan_and_insert_from_a_query_gets_phases() -> None:
     statement = _insert(None)
     assert _planned(statement).plan is statement.plan
     plan = _planned(_insert(_by_key())).plan
@@ -111,7 +111,7 @@ def test_a_cursor_holds_its_query() -> None:
     assert plan.is_holdable
 
 
-def test_what_needs_no_planning_is_passed_on() -> None:
+def test_a_statement_that_needs_no_planning_is_passed_through() -> None:
     columns = (OutputColumn(1, "x", INTEGER),)
     planned = _planned(AnalyzedDirect(plan=NoOperationPlan(), columns=columns, tag="SET"))
     assert planned.plan == NoOperationPlan()
@@ -141,7 +141,7 @@ def test_explain_shows_the_tree_and_the_phases() -> None:
     )
 
 
-def test_explain_of_a_get() -> None:
+def test_explain_shows_a_read_by_key_as_a_get() -> None:
     plan = _explained(_by_key()).plan
     assert isinstance(plan, ExplainPlan)
     assert plan.lines == (("Get[doc.ta | id, a | DocKeys{$1} | (id = $1)]",),)
@@ -172,7 +172,7 @@ def test_explain_of_writes_shows_how_rows_are_found() -> None:
     assert plan.lines == (("Delete[doc.ta]\n  └ Get[doc.ta | id, a | DocKeys{$1} | (id = $1)]",),)
 
 
-def test_explain_of_rows_as_they_are_written() -> None:
+def test_explain_shows_an_insert_from_values_in_one_line() -> None:
     planned = _explained(_insert(None))
     assert isinstance(planned.plan, ExplainPlan)
     assert planned.plan.lines == (("InsertFromValues[doc.tc | id]",),)
@@ -195,7 +195,7 @@ def test_the_same_statement_gives_the_same_plan() -> None:
 
 
 @pytest.mark.parametrize(("master", "wanted"), [("n1", ShardUnavailable), (None, NoMaster)])
-def test_without_a_master_changes_are_refused_as_such_whatever_shards_are_missing(
+def test_a_write_to_an_unavailable_shard_raises_no_master_if_there_is_no_master(
     master: str | None, wanted: type[CrateError]
 ) -> None:
     around = Surroundings(

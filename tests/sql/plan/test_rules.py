@@ -1,4 +1,4 @@
-"""Each rule's effect as text: the tree before, the rule, the tree after. Rewritten by ``pytest --update-goldens``."""
+"""Golden tests of each rule, with the tree before and after it. ``pytest --update-goldens`` rewrites the files."""
 
 from __future__ import annotations
 
@@ -298,7 +298,7 @@ CASES: dict[str, Case_] = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_rule_changes_the_tree_as_written(name: str, golden: Callable[[str, str], None]) -> None:
+def test_each_rule_produces_its_golden_tree(name: str, golden: Callable[[str, str], None]) -> None:
     rule, build = CASES[name]
     before = build(Builder())
     after = rule(before)
@@ -313,8 +313,8 @@ def test_no_rule_changes_output_columns(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_rules_come_to_an_end(name: str) -> None:
-    """Applied to their own result the rules change nothing: the fixpoint is not a cycle cut short."""
+def test_the_rules_reach_a_fixpoint(name: str) -> None:
+    """Applying the rules to their own result changes nothing, so they did not just stop in the middle of a cycle."""
     steps: list = []
     done = apply_rules(CASES[name][1](Builder()), [])
     assert apply_rules(done, steps) == done

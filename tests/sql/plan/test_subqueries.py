@@ -1,4 +1,4 @@
-"""Subqueries: which become values, which joins, which stay."""
+"""Tests which subqueries become precomputed values, which become joins, and which stay."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _slots(relation: Relation) -> set[int]:
     }
 
 
-def test_in_asked_for_as_a_value_is_an_array_computed_first() -> None:
+def test_in_used_as_a_value_becomes_a_precomputed_array() -> None:
     b = Builder()
     apply, column = _apply(b, "any", b.scan("ta", "id", "a"), b.scan("tb", "c"), operand=b["ta.id"], operator="op_=")
     done = _optimized(b.project(where(apply, either(column, gt(b["ta.a"], lit(1)))), b["ta.id"]))
@@ -65,8 +65,10 @@ def test_other_comparisons_with_any_are_arrays() -> None:
     assert "(id > ALL((SELECT #0)))" in tree_text(done.relation)
 
 
-def test_not_in_of_rows_that_may_differ_next_time_reads_them_once() -> None:
-    """The limit may pick other rows, so asking twice (for NULLs, then for equals) could give a wrong answer."""
+def test_not_in_reads_a_non_repeatable_subquery_only_once() -> None:
+    """The limit may pick other rows each time, so reading twice (for NULLs, then for equal values) could give a wrong
+    result.
+    """
     b = Builder()
     right = limit(b.scan("tb", "c"), 5)
     apply, column = _apply(b, "any", b.scan("ta", "id"), right, operand=b["ta.id"], operator="op_=")
@@ -94,7 +96,7 @@ def test_correlated_in_joins_on_both_conditions() -> None:
     assert "HashJoin[SEMI | ((a = c) AND (ta_id = id))]" in tree_text(done.relation)
 
 
-def test_uncorrelated_exists_needs_one_row_once() -> None:
+def test_an_uncorrelated_exists_runs_once_and_reads_one_row() -> None:
     b = Builder()
     apply, column = _apply(b, "exists", b.scan("ta", "id"), b.scan("tb", "c"))
     done = _optimized(b.project(where(apply, column), b["ta.id"]))
@@ -128,7 +130,7 @@ def test_a_subquery_inside_a_correlated_one_is_still_computed_first() -> None:
     assert _kinds(done.relation) == ["semi"]
 
 
-def test_correlated_count_of_nothing_is_zero() -> None:
+def test_a_correlated_count_of_no_rows_is_zero() -> None:
     b = Builder()
     left, right = b.scan("ta", "id"), b.scan("tb", "ta_id")
     inner = where(right, eq(b["tb.ta_id"], _outer(b["ta.id"])))
@@ -155,7 +157,7 @@ def test_an_unread_scalar_subquery_is_kept_for_its_error() -> None:
     assert _kinds(_optimized(b.project(apply, b["ta.id"])).relation) == ["scalar"]
 
 
-def test_a_condition_that_was_joined_still_has_its_value() -> None:
+def test_a_subquery_that_became_a_join_still_provides_its_value() -> None:
     b = Builder()
     left, right = b.scan("ta", "id"), b.scan("tb", "ta_id")
     apply, column = _apply(b, "any", left, right, operand=b["ta.id"], operator="op_=")

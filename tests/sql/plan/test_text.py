@@ -1,4 +1,4 @@
-"""Expressions as CrateDB prints them (captured EXPLAIN texts)."""
+"""Expressions are formatted as CrateDB prints them. The expected texts are from its EXPLAIN output."""
 
 from __future__ import annotations
 
@@ -59,10 +59,10 @@ ID, A, TEXT_COLUMN = B["ta.id"], B["ta.a"], B["ta.b"]
         ),
     ],
 )  # fmt: skip
-def test_expression(expression: Expression, text: str) -> None:
+def test_an_expression_is_formatted_as_in_cratedb(expression: Expression, text: str) -> None:
     assert expression_text(expression) == text
 
 
-def test_order_names_nulls_only_where_they_are_unusual() -> None:
+def test_a_sort_key_shows_its_null_order_only_if_it_is_not_the_default() -> None:
     keys = (SortKey(A), SortKey(ID, nulls_first=True), SortKey(A, True, True), SortKey(ID, True, False))
     assert keys_text(keys) == "a ASC, id ASC NULLS FIRST, a DESC, id DESC NULLS LAST"

@@ -1,4 +1,4 @@
-"""Taking apart and putting together."""
+"""Tests of traversing and rebuilding expressions and relations."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_conjuncts_and_conjunction_are_inverse() -> None:
     assert conjunction([parts[0], parts[0]]) == parts[0]
 
 
-def test_what_does_not_change_stays_the_same_object() -> None:
+def test_an_unchanged_expression_stays_the_same_object() -> None:
     b = Builder()
     b.scan("ta")
     predicate = both(eq(b["ta.a"], lit(1)), gt(b["ta.g"], lit(2)))
@@ -56,7 +56,7 @@ def test_an_inner_apply_provides_its_own_outer_columns() -> None:
     assert outer_references(Apply(kind="exists", left=left, right=inner, id=99, name="e")) == frozenset()
 
 
-def test_chains_as_long_as_clients_write_them_need_no_deep_stack() -> None:
+def test_very_long_chains_need_no_deep_stack() -> None:
     b = Builder()
     scan = b.scan("ta")
     count = sys.getrecursionlimit() * 3

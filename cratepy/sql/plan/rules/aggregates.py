@@ -1,4 +1,5 @@
-"""Distinct aggregates as two aggregations: first one row per group and value, then the plain aggregate.
+"""Rewrites aggregations, chiefly by splitting a DISTINCT aggregate into a deduplication followed by an ordinary
+aggregate.
 
 ::
 
@@ -6,8 +7,8 @@
     └ …                                 →   └ Aggregation [k, x' = x] []
                                               └ …
 
-Both halves can then be computed in parts on several nodes, which the distinct aggregate cannot. It works if all distinct
-aggregates have the same argument and all others do not mind repeated values (min, max).
+Both steps can be computed partially on several nodes, which a DISTINCT aggregate cannot. The rewrite applies if all
+aggregates have the same argument, and those without DISTINCT are insensitive to duplicates (min, max).
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from cratepy.model.relations import (
 from cratepy.model.types import BIGINT
 from cratepy.sql.plan.walk import all_ids, map_relations, passed_on
 
-#: Aggregates whose value does not change if a value comes more than once.
+#: Aggregates whose result is not affected by duplicate values.
 REPETITION_PROOF: Final = frozenset({"min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "any_value"})
 
 #: Aggregates whose value depends on the order of the rows.
@@ -42,7 +43,7 @@ ORDERED: Final = frozenset({"array_agg", "string_agg"})
 
 
 def split_distinct_aggregates(relation: Relation) -> Relation:
-    """Distinct aggregates of one argument computed over distinct rows."""
+    """Rewrite DISTINCT aggregates that share one argument as ordinary aggregates over deduplicated rows."""
     ids = count(max(all_ids(relation), default=0) + 1)
 
     def change(operator: Relation) -> Relation:
@@ -56,7 +57,9 @@ def split_distinct_aggregates(relation: Relation) -> Relation:
 
 
 def share_sums(relation: Relation) -> Relation:
-    """``sum(x + 1), sum(x + 2)`` out of one ``sum(x)`` and one ``count(x)``, where the type of x rules an overflow out."""
+    """Compute ``sum(x + 1), sum(x + 2), …`` from one ``sum(x)`` and one ``count(x)``, if the type of x rules out
+    overflow.
+    """
     ids = count(max(all_ids(relation), default=0) + 1)
 
     def change(operator: Relation) -> Relation:
@@ -87,6 +90,7 @@ def share_sums(relation: Relation) -> Relation:
 
 
 def _shifted_sum(aggregate: Expression) -> tuple[Column, int] | None:
+    """Return (column, constant) if the aggregate is ``sum(column + constant)`` of a small integer type, else None."""
     match aggregate:
         case Aggregate(
             "sum",
@@ -100,9 +104,10 @@ def _shifted_sum(aggregate: Expression) -> tuple[Column, int] | None:
 
 
 def order_aggregated_rows(relation: Relation) -> Relation:
-    """Lists of a sorted subquery in its order: ``SELECT array_agg(x) FROM (SELECT x FROM t ORDER BY y) s``.
+    """Make ``array_agg`` and ``string_agg`` follow the order of a sorted subquery, by copying its sort keys into them.
 
-    The rows of a subquery have no order once they are grouped or come from several nodes, so the aggregate sorts them itself.
+    An example is ``SELECT array_agg(x) FROM (SELECT x FROM t ORDER BY y) s``. Rows lose their order when they are
+    grouped or come from several nodes, so the aggregate has to sort them itself.
     """
     ids = count(max(all_ids(relation), default=0) + 1)
 
@@ -124,6 +129,7 @@ def order_aggregated_rows(relation: Relation) -> Relation:
 
 
 def _takes_order(item: Item) -> bool:
+    """Return True if the item is an order-dependent aggregate with neither its own ORDER BY nor DISTINCT."""
     aggregate = item.expression
     assert isinstance(aggregate, Aggregate)
     return aggregate.function in ORDERED and not aggregate.order_by and not aggregate.is_distinct
@@ -132,7 +138,10 @@ def _takes_order(item: Item) -> bool:
 def _with_sort_keys(
     relation: Relation, new_id: Callable[[], int], *, keeps_sort: bool = False
 ) -> tuple[Relation, tuple[SortKey, ...]]:
-    """The relation with what its rows are sorted by among its columns, and those keys; its sort is gone unless it has to stay."""
+    """Return the relation with its sort keys exposed as columns, and those keys (empty if it is not sorted).
+
+    The sort itself is removed unless ``keeps_sort`` is set or a limit depends on it.
+    """
     match relation:
         case Sort(child, keys):
             return relation if keeps_sort else child, keys
@@ -156,7 +165,7 @@ def _with_sort_keys(
 
 
 def group_distinct_unions(relation: Relation) -> Relation:
-    """UNION as the groups of UNION ALL: grouping can be done in parts on the nodes of the branches."""
+    """Rewrite UNION as a GROUP BY over UNION ALL, which can be aggregated partially on the nodes of the branches."""
 
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, SetOperation) or operator.kind != "union" or not operator.columns:
@@ -168,6 +177,7 @@ def group_distinct_unions(relation: Relation) -> Relation:
 
 
 def _with_exact_counts(aggregation: Aggregation) -> Aggregation:
+    """Apply ``exact_count`` to each aggregate, which turns an approximate distinct count into an exact one."""
     items = []
     for item in aggregation.aggregates:
         assert isinstance(item.expression, Aggregate)
@@ -176,7 +186,7 @@ def _with_exact_counts(aggregation: Aggregation) -> Aggregation:
 
 
 def _common_argument(aggregation: Aggregation) -> Expression | None:
-    """The one argument of all aggregates, if the rewrite applies."""
+    """Return the single argument that all aggregates share if the DISTINCT rewrite applies, otherwise None."""
     found: Expression | None = None
     has_distinct = False
     for item in aggregation.aggregates:
@@ -194,6 +204,7 @@ def _common_argument(aggregation: Aggregation) -> Expression | None:
 
 
 def _split(aggregation: Aggregation, argument: Expression, new_id: Callable[[], int]) -> Relation:
+    """Rewrite an aggregation to group by its keys and ``argument`` first, and then aggregate without DISTINCT."""
     value = Item(new_id(), "value", argument)
     distinct = Aggregation(aggregation.child, (*aggregation.keys, value), ())
     column = Column(value.id, value.name, argument.type)

@@ -1,9 +1,10 @@
-"""Columns: nothing is read, computed or sent that nobody asks for; projections that say nothing go.
+"""Prunes unused columns so that they are not read, computed or sent, and merges or removes projections.
 
-Pruning goes from the top down with the set of ids asked for. An operator may give more than it was asked for (a scan keeps
-the columns of its filter); whoever reads by position (set operations, subqueries, recursion, the client) gets a projection
-to exactly its columns. A scan asked for nothing keeps its cheapest column, because a batch without columns has no length.
-Behaviour after CrateDB's ``LogicalPlan.pruneOutputsExcept``, ``RemoveRedundantEval`` and ``MergeFilterAndCollect``.
+Pruning works top-down with the set of needed column ids. An operator may return more than is needed (a scan keeps the
+columns of its filter), so consumers that read by position (set operations, subqueries, recursion, the client) get a
+projection to exactly their columns. A scan of which no column is needed keeps its cheapest one, because a batch without
+columns has no length. Follows CrateDB's ``LogicalPlan.pruneOutputsExcept``, ``RemoveRedundantEval`` and
+``MergeFilterAndCollect``.
 """
 
 from __future__ import annotations
@@ -63,12 +64,12 @@ AnyColumn = TypeVar("AnyColumn", ScanColumn, OutputColumn)
 
 
 def prune_columns(relation: Relation) -> Relation:
-    """The tree without columns that nobody reads; the output is the same."""
+    """Remove the columns that are never read from the tree. Its output stays the same."""
     return with_output(prune(relation, output_ids(relation)), output_columns(relation))
 
 
 def prune(relation: Relation, needed: Ids) -> Relation:
-    """The tree giving at least the needed ones of its columns."""
+    """Remove unused columns from the tree. The result returns at least the ``needed`` columns, and possibly more."""
     match relation:
         case Scan():
             used = needed if relation.filter is None else needed | columns_of(relation.filter)
@@ -87,7 +88,7 @@ def prune(relation: Relation, needed: Ids) -> Relation:
         case Project():
             return _prune_project(relation, needed)
         case ProjectSet():
-            # Every item multiplies the rows, wanted or not.
+            # Every item multiplies the rows, whether or not its column is needed.
             used = columns_of(*(item.expression for item in relation.items))
             return with_children(relation, [prune(relation.child, (needed & output_ids(relation.child)) | used)])
         case Aggregation():
@@ -116,11 +117,11 @@ def _with_columns(
 
 
 def _prune_scan(scan: Scan, needed: Ids) -> Relation:
-    """A scan without columns nobody reads and matches nobody asks for."""
+    """Remove from a scan the columns that are not needed, and the matches that are neither required nor read."""
     required = {match.source for match in scan.matches if match.is_required}
     kept = tuple(column for column in scan.columns if column.id in needed)
     if not kept and scan.columns:
-        # Every row satisfies what is required, so that column is free; other matches and scores are not.
+        # Every row satisfies a required match, so its column is free to produce; other matches and scores are not.
         free = [column for column in scan.columns if column.source in required]
         plain = [column for column in scan.columns if not column.source.startswith((MATCH_SOURCE_PREFIX, "_score"))]
         kept = _kept(tuple(free[:1] or plain or scan.columns), needed)
@@ -132,12 +133,13 @@ def _prune_scan(scan: Scan, needed: Ids) -> Relation:
 
 
 def _kept(columns: tuple[AnyColumn, ...], needed: Ids) -> tuple[AnyColumn, ...]:
+    """Return the needed columns, or only the cheapest column if none is needed."""
     kept = tuple(column for column in columns if column.id in needed)
     return kept or tuple(sorted(columns, key=lambda column: _width(column.type))[:1])
 
 
 def _width(data_type: DataType) -> int:
-    """How dear a column is to read, roughly in bytes."""
+    """Return the approximate cost of reading a value of this type, in bytes."""
     if data_type.kind in ("boolean", "byte"):
         return 1
     if data_type.is_numeric or data_type.is_timestamp or data_type.kind == "date":
@@ -202,7 +204,7 @@ def _prune_apply(apply: Apply, needed: Ids) -> Relation:
 
 def _prune_set_operation(operation: SetOperation, needed: Ids) -> Relation:
     if operation.kind != "union_all":
-        # Whole rows are compared.
+        # The other set operations compare whole rows.
         return with_children(operation, [prune_columns(child) for child in operation.children])
     kept = [i for i, column in enumerate(operation.columns) if column.id in needed] or [0]
     if not operation.columns:
@@ -221,9 +223,9 @@ def _prune_set_operation(operation: SetOperation, needed: Ids) -> Relation:
 
 
 def merge_projects(relation: Relation) -> Relation:
-    """A projection over a projection is one projection; one below an aggregation goes into it.
+    """Merge a projection into the projection or aggregation above it.
 
-    Unless that would compute something twice, or a volatile value at another time, or nest an expression very deeply.
+    This is skipped if it would evaluate an expression twice, move a volatile one, or nest expressions too deeply.
     """
 
     def change(operator: Relation) -> Relation:
@@ -242,11 +244,13 @@ def merge_projects(relation: Relation) -> Relation:
 
 
 def _inlined(items: tuple[Item, ...], inner: tuple[Item, ...]) -> tuple[Item, ...]:
+    """Return ``items`` with each reference to a column of ``inner`` replaced by that column's expression."""
     values = {item.id: item.expression for item in inner}
     return map_items(items, lambda expression: substitute(expression, values))
 
 
 def _may_inline(inner: tuple[Item, ...], outer: Sequence[Item]) -> bool:
+    """Return True if the ``inner`` items can be substituted into ``outer`` safely and without repeating work."""
     types = {item.id: item.expression.type for item in inner}
     columns = (item.expression for item in outer if isinstance(item.expression, Column))
     if any(types.get(column.id, column.type) != column.type for column in columns):
@@ -265,7 +269,7 @@ def _may_inline(inner: tuple[Item, ...], outer: Sequence[Item]) -> bool:
 
 
 def remove_redundant_projects(relation: Relation) -> Relation:
-    """A projection to exactly what comes in is nothing."""
+    """Remove projections that return exactly their input columns."""
 
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Project):

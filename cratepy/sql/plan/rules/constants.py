@@ -1,8 +1,10 @@
-"""Constants: boolean logic with constant parts, and calls of constants computed while planning.
+"""Folds constant expressions during planning, and simplifies boolean logic that has constant operands.
 
-A constant expression that cannot be computed fails the statement, with the error CrateDB gives for it, unless it stands
-where it may never be computed: a later branch of CASE, a later argument of COALESCE, IF or NULLIF. There it stays as it
-is and fails, if ever, when a row gets there. Branches that can be decided now go before anything in them is computed.
+A constant expression that cannot be evaluated fails the statement with CrateDB's error, unless it may never be
+evaluated: in a later branch of CASE, or a later argument of COALESCE, IF or NULLIF. There it is left unchanged, and
+fails only if a row reaches it. Branches that are known not to be taken are removed before anything in them is
+evaluated.
+
 Source: CrateDB's ``Function.normalizeSymbol`` and its literal folding in ``EvaluatingNormalizer``.
 """
 
@@ -35,11 +37,12 @@ from cratepy.model.types import BOOLEAN
 from cratepy.sql.plan.volatility import is_foldable_function, is_volatile
 from cratepy.sql.plan.walk import map_expressions, map_parts, map_relations, nodes, transform
 
-#: Computes deterministic calls and casts of constants: gives a literal for each, or the expression as it was.
+#: A function that evaluates deterministic calls and casts of constants. It returns a literal or the unchanged
+#: expression.
 Fold = Callable[[Sequence[Expression]], list[Expression]]
 
 UNKNOWN: Final = Literal(None, BOOLEAN)
-#: Functions that compute their later arguments only if the earlier ones ask for it.
+#: Functions that evaluate their later arguments only if the earlier ones require it.
 _LAZY_FUNCTIONS: Final = frozenset({"coalesce", "if", "nullif"})
 
 
@@ -47,9 +50,9 @@ _LAZY_FUNCTIONS: Final = frozenset({"coalesce", "if", "nullif"})
 
 
 def fold_constants(relation: Relation, fold: Fold) -> Relation:
-    """Every largest constant call in the tree replaced by its value.
+    """Replace each maximal constant subexpression in the tree with its value.
 
-    Raises the CrateError of a constant expression that cannot be computed.
+    Raises the CrateError of a constant expression that cannot be evaluated.
     """
     relation = simplify_booleans(relation)
     wanted: list[Expression] = []
@@ -58,7 +61,7 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
         return _collect(expression, wanted)
 
     map_relations(relation, lambda operator: map_expressions(operator, lambda e: _at_root(operator, e, collect)))
-    # By identity: literals may hold lists, so expressions have no hash.
+    # Keyed by identity: literals may hold lists, so expressions are unhashable.
     values = {id(e): value for e, value in zip(wanted, fold(wanted), strict=True)} if wanted else {}
 
     def replaced(expression: Expression) -> Expression:
@@ -74,13 +77,17 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
 
 
 def _at_root(operator: Relation, expression: Expression, change: Callable[[Expression], Expression]) -> Expression:
-    """Set-returning functions are calls like others: only their arguments have values."""
+    """Apply ``change`` to an operator's expression.
+
+    For a set-returning function, which has no single value, only to its arguments.
+    """
     return map_parts(expression, change) if isinstance(operator, ProjectSet) else change(expression)
 
 
 def _collect(expression: Expression, wanted: list[Expression]) -> Expression:
+    """Append to ``wanted`` the foldable subexpressions that are certain to be evaluated, and return the expression."""
     if _is_lazy(expression):
-        # What is surely computed first may fail the statement; the rest is tried one by one later.
+        # The part that is always evaluated may fail the statement. The other parts are tried one by one later.
         if isinstance(expression, Case):
             _collect(expression.branches[0].condition, wanted)
         elif isinstance(expression, Call):
@@ -93,11 +100,15 @@ def _collect(expression: Expression, wanted: list[Expression]) -> Expression:
 
 
 def _is_lazy(expression: Expression) -> bool:
+    """Return True for CASE, COALESCE, IF and NULLIF, which may not evaluate all their operands."""
     return (isinstance(expression, Call) and expression.function in _LAZY_FUNCTIONS) or isinstance(expression, Case)
 
 
 def _is_foldable(expression: Expression) -> bool:
-    """A call, cast or list of literals only. Parameters are not constants of a plan: it serves all their values."""
+    """Return True if the expression is a deterministic call, cast or IN list that is built only from literals.
+
+    Parameters do not count as constants, because one plan serves all their values.
+    """
     if not isinstance(expression, Call | Cast | InList):
         return False
     return all(
@@ -108,6 +119,8 @@ def _is_foldable(expression: Expression) -> bool:
 
 
 def _fold_lazy(expression: Expression, values: dict[int, Expression], fold: Fold) -> Expression:
+    """Fold the constants inside a CASE, COALESCE, IF or NULLIF, leaving those that fail unevaluated."""
+
     def tried(part: Expression) -> Expression:
         if id(part) in values:
             return values[id(part)]
@@ -118,7 +131,7 @@ def _fold_lazy(expression: Expression, values: dict[int, Expression], fold: Fold
         try:
             return fold([part])[0]
         except CrateError:
-            return part  # It may never be computed; if it is, the engine says the same.
+            return part  # It may never be evaluated. If it is, the engine raises the same error.
 
     folded = simplified(map_parts(expression, tried))
     arguments_are_literal = isinstance(folded, Call) and all(isinstance(a, Literal) for a in folded.arguments)
@@ -126,7 +139,7 @@ def _fold_lazy(expression: Expression, values: dict[int, Expression], fold: Fold
 
 
 def tried_call(call: Expression, fold: Fold) -> Expression:
-    """A call of literals as its value, or as it is if it has none."""
+    """Evaluate a call of literals and return its value, or return the call unchanged if evaluation fails."""
     try:
         return fold([call])[0]
     except CrateError:
@@ -137,7 +150,7 @@ def tried_call(call: Expression, fold: Fold) -> Expression:
 
 
 def simplify_booleans(relation: Relation) -> Relation:
-    """AND, OR, NOT, IN, CASE and COALESCE with constant parts, in every expression."""
+    """Simplify AND, OR, NOT, IN, CASE and COALESCE with constant operands, in every expression of the tree."""
 
     def change(operator: Relation) -> Relation:
         if isinstance(operator, ProjectSet | TableFunction):
@@ -148,7 +161,7 @@ def simplify_booleans(relation: Relation) -> Relation:
 
 
 def simplified(expression: Expression) -> Expression:
-    """The expression without what its constant parts decide; its parts are simplified already."""
+    """Simplify one expression node using its constant operands. Its children must already be simplified."""
     match expression:
         case Call(function="op_and", arguments=(left, right)):
             return _simplified_pair(expression, left, right, neutral=TRUE, absorbing=FALSE)
@@ -183,7 +196,10 @@ _COMPARISONS: Final = frozenset({"op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>
 
 
 def _is_strict(call: Call) -> bool:
-    """Whether a NULL among the arguments decides, and the others are values of rows, which need not be computed then."""
+    """Return True if a NULL argument makes the call NULL, and its other arguments are literals or depend on columns.
+
+    Those arguments then do not have to be evaluated.
+    """
     if call.function in _LAZY_FUNCTIONS or declaration_of(call.function).takes_null or is_volatile(call):
         return False
     return all(
@@ -199,6 +215,7 @@ def _is_null(expression: Expression) -> bool:
 def _simplified_pair(
     whole: Expression, left: Expression, right: Expression, *, neutral: Literal, absorbing: Literal
 ) -> Expression:
+    """Simplify an AND or OR of two operands, given the operator's neutral and absorbing constants."""
     if left == neutral:
         return right
     if right == neutral or left == right:
@@ -209,6 +226,7 @@ def _simplified_pair(
 
 
 def _simplified_coalesce(call: Call) -> Expression:
+    """Flatten nested COALESCE calls, and drop NULL literals and everything after the first other literal."""
     kept: list[Expression] = []
     # Each FULL JOIN … USING nests one more COALESCE, and the engine plans a flat one much faster.
     is_uniform = all(argument.type == call.type for argument in call.arguments)
@@ -227,6 +245,7 @@ def _simplified_coalesce(call: Call) -> Expression:
 
 
 def _simplified_case(case: Case) -> Expression:
+    """Drop the CASE branches that can never be taken, and make an always-true branch the default."""
     kept: list[Branch] = []
     default = case.default
     for branch in case.branches:
@@ -244,7 +263,7 @@ def _simplified_case(case: Case) -> Expression:
 
 
 def count_rows(relation: Relation) -> Relation:
-    """``count(1)`` is ``count(*)``: a constant that is not NULL is there for every row."""
+    """Rewrite ``count(1)``, or the count of any other non-NULL constant, to ``count(*)``."""
 
     def change(expression: Expression) -> Expression:
         match expression:

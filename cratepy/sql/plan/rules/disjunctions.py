@@ -1,9 +1,10 @@
-"""What an OR over several tables says about each, and what all its branches have in common, as conditions of their own.
+"""Derives separate predicates from an OR over several tables: the terms common to all branches, and one OR for each
+table.
 
     (a.k = b.k AND a.x = 1 AND b.y = 2) OR (a.k = b.k AND a.x = 3 AND b.y = 4)
 
-gives ``a.k = b.k``, by which rows are joined, and ``a.x = 1 OR a.x = 3`` and ``b.y = 2 OR b.y = 4``, which sink into the scans.
-Applied once, before the rules.
+This gives the join key ``a.k = b.k``, and the filters ``a.x = 1 OR a.x = 3`` and ``b.y = 2 OR b.y = 4``, which can be
+pushed into the scans. It is applied once, before the rules.
 """
 
 from __future__ import annotations
@@ -21,6 +22,9 @@ from cratepy.sql.plan.walk import columns_of, conjunction, map_expressions, map_
 
 
 def split_disjunctions(relation: Relation) -> Relation:
+    """Factor the common terms out of each multi-table OR in filters and joins, and add the per-table filters it
+    implies.
+    """
     tables = [output_ids(operator) for operator in operators(relation) if isinstance(operator, Scan)]
 
     def split(predicate: Expression) -> Expression:
@@ -34,6 +38,9 @@ def split_disjunctions(relation: Relation) -> Relation:
 
 
 def _parts(condition: Expression, tables: Sequence[frozenset[int]]) -> list[Expression]:
+    """Return conjuncts equivalent to an OR: its common terms, an implied filter for each table, and
+    the remaining OR.
+    """
     branches, named = [conjuncts(branch) for branch in disjuncts(condition)], columns_of(condition)
     if len(branches) < 2 or sum(map(len, branches)) > limits.SPLIT_DISJUNCTION_PARTS_MAX:
         return [condition]
@@ -46,5 +53,6 @@ def _parts(condition: Expression, tables: Sequence[frozenset[int]]) -> list[Expr
 
 
 def _either(branches: Sequence[Sequence[Expression]]) -> Expression:
+    """Build the OR of the branches, each of which is the AND of its terms."""
     whole = [conjunction(branch) or TRUE for branch in branches]
     return functools.reduce(lambda one, other: Call("op_or", (one, other), BOOLEAN), whole)

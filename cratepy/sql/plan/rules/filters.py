@@ -1,8 +1,8 @@
-"""Filters: merged, moved to the scans, and used to make outer joins inner.
+"""Applies predicate pushdown, turns outer joins into inner joins where filters allow it, and removes constant filters.
 
-A predicate moves below an operator if no row that the operator gives could change by it; each case below says why. What
-never moves: volatile predicates, and those naming an outer query's columns (they are for decorrelation, and a scan could
-not evaluate them). Behaviour after CrateDB's ``MoveFilterBeneath*``, ``MergeFilters`` and ``RewriteFilterOnOuterJoin*``.
+A predicate moves below an operator if that cannot change the result; each case below says why. Volatile predicates
+never move. Neither do predicates on an outer query's columns: decorrelation needs them, and a scan could not evaluate
+them. Follows CrateDB's ``MoveFilterBeneath*``, ``MergeFilters`` and ``RewriteFilterOnOuterJoin*``.
 """
 
 from __future__ import annotations
@@ -63,17 +63,20 @@ Predicates = Sequence[Expression]
 
 
 def push_filters_down(relation: Relation) -> Relation:
-    """Move every predicate as close to the rows it tests as it may go; scans take theirs in."""
+    """Push every predicate as far down the tree as is valid, into the scan's filter where possible."""
     return _push(relation, [])
 
 
 def _push(relation: Relation, predicates: Predicates) -> Relation:
-    """The relation filtered by the predicates, which name only its output columns and may all be moved."""
+    """Return the relation filtered by the predicates, with each pushed down as far as possible.
+
+    The predicates must all be movable, and refer only to the relation's output columns.
+    """
     match relation:
         case Filter():
             own = conjuncts(relation.predicate)
             stuck = [p for p in own if not _is_movable(p)]
-            # The lower filter's predicates come first: they were written to be tested first.
+            # The lower filter's predicates come first, because they were written to be evaluated first.
             return _filtered(_push(relation.child, [*(p for p in own if _is_movable(p)), *predicates]), stuck)
         case Scan() | SystemScan():
             if not predicates:
@@ -82,7 +85,7 @@ def _push(relation: Relation, predicates: Predicates) -> Relation:
         case Project():
             return _push_project(relation, predicates)
         case ProjectSet() | Apply():
-            # Rows are multiplied or extended: a test of the child's columns gives the same before as after.
+            # These only repeat or extend rows, so a predicate on the child's columns has the same result below them.
             below_ids = output_ids(children(relation)[0])
             return _push_some(relation, predicates, [p for p in predicates if columns_of(p) <= below_ids])
         case Aggregation():
@@ -100,16 +103,18 @@ def _push(relation: Relation, predicates: Predicates) -> Relation:
 
 
 def _is_movable(predicate: Expression) -> bool:
+    """Return True if a predicate may be pushed down: it is neither correlated nor volatile."""
     return not outer_columns_of(predicate) and not is_volatile(predicate)
 
 
 def _filtered(relation: Relation, predicates: Predicates) -> Relation:
+    """Put a Filter with the predicates on top of the relation, unless there are none."""
     predicate = conjunction(predicates)
     return relation if predicate is None else Filter(relation, predicate)
 
 
 def _push_some(relation: Relation, predicates: Predicates, movable: Predicates) -> Relation:
-    """Push ``movable`` into the first child and keep the others above."""
+    """Push the ``movable`` predicates into the operator's first child, and keep the others in a filter above it."""
     first, *others = children(relation)
     below = [_push(first, movable), *(_push(other, []) for other in others)]
     return _filtered(with_children(relation, below), _without(predicates, movable))
@@ -137,9 +142,9 @@ def _push_project(project: Project, predicates: Predicates) -> Relation:
 
 
 def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Expression | None:
-    """Return the predicate with its columns replaced by what computes them, or None if it has to stay above them.
+    """Return the predicate with its columns replaced by their defining expressions, or None if it must stay above them.
 
-    It stays if it would grow much: through a chain of projections like ``x + x`` it would double at each one.
+    It stays if it would grow too much: through a chain of projections like ``x + x`` it would double at each one.
     """
     used = [values[node.id] for node in nodes(predicate) if isinstance(node, Column) and node.id in values]
     computed = [value for value in used if not isinstance(value, Column | Literal)]
@@ -155,7 +160,7 @@ def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Ex
 
 
 def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relation:
-    # All rows of a group agree on the keys. Without keys there is one row whatever comes in: nothing may move.
+    # All rows of a group have the same keys. Without keys there is one row for any input, so nothing may move.
     keys = {item.id: item.expression for item in aggregation.keys}
     movable: list[Expression] = []
     above: list[Expression] = []
@@ -171,7 +176,7 @@ def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relat
 
 
 def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
-    # Whole partitions leave together, so those that stay are not changed.
+    # A predicate on the partition keys removes whole partitions, so the remaining ones are unaffected.
     shared: frozenset[int] | None = None
     for item in window.items:
         assert isinstance(item.expression, Window)
@@ -182,7 +187,7 @@ def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
 
 
 def _push_set_operation(operation: SetOperation, predicates: Predicates) -> Relation:
-    # Equal rows get equal answers, so filtering the inputs of any set operation filters its output.
+    # A predicate treats equal rows alike, so filtering the inputs of any set operation filters its output.
     new = []
     for child in operation.children:
         pairs = zip(operation.columns, output_columns(child), strict=True)
@@ -201,7 +206,7 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
     if join.kind in ("inner", "cross"):
         on, predicates = [*on, *predicates], []
     elif join.kind in ("left", "semi", "anti"):
-        # Unmatched left rows pass: what is asked of left columns above holds below. Semi and anti give left rows only.
+        # Left rows are preserved, so a predicate on left columns can move below. Semi and anti return only left rows.
         above = [p for p in predicates if not columns_of(p) <= left_ids]
     elif join.kind == "right":
         above = [p for p in predicates if not columns_of(p) <= right_ids]
@@ -210,21 +215,21 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
     moved = _without(predicates, above)
     to_left, to_right = ([], moved) if join.kind == "right" else (moved, [])
     if join.kind == "semi":
-        # Only for rows with a match: there a condition of the join says the same as a filter above it.
+        # A semi join returns only matched rows, so a join condition is equivalent to a filter above it.
         on, to_left = [*on, *(p for p in to_left if may_fail(p))], [p for p in to_left if not may_fail(p)]
-    # What can raise is not asked of rows that have no match.
+    # A predicate that can raise must not be evaluated on rows that have no match.
     has_match = any(not columns_of(p) <= left_ids and not columns_of(p) <= right_ids for p in on)
     keep: list[Expression] = []
     for predicate in on:
         is_movable = _is_movable(predicate) and not (has_match and may_fail(predicate))
-        # The condition may shrink a side only if its unmatched rows are not part of the answer.
+        # The condition may filter a side only if that side's unmatched rows are not in the result.
         if is_movable and join.kind in _LEFT_SHRINKS and columns_of(predicate) <= left_ids:
             to_left.append(predicate)
         elif is_movable and join.kind in _RIGHT_SHRINKS and columns_of(predicate) <= right_ids:
             to_right.append(predicate)
         else:
             keep.append(predicate)
-    # What is asked of one side of an equality holds for the other, where only matching rows of it count.
+    # A restriction on one side of an equality also applies to the other, if only that side's matching rows count.
     to_left, to_right = (
         [*to_left, *(_translated(to_right, keep, left_ids) if join.kind in ("inner", "cross", "right") else [])],
         [*to_right, *(_translated(to_left, keep, right_ids) if join.kind in _RIGHT_SHRINKS else [])],
@@ -242,7 +247,11 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
 
 
 def _translated(predicates: Predicates, on: Predicates, ids: frozenset[int]) -> list[Expression]:
-    """Comparisons of one column with constants, said of the columns among ``ids`` that the condition makes equal to it."""
+    """Derive predicates for the other side of a join, by copying comparisons with constants across the equalities in
+    ``on``.
+
+    ``ids`` are the columns of the side that receives the new predicates.
+    """
     equal: dict[int, list[Column]] = {}
     for predicate in on:
         match predicate:
@@ -263,17 +272,18 @@ def _translated(predicates: Predicates, on: Predicates, ids: frozenset[int]) -> 
 
 
 _ORDERINGS: Final = frozenset({"op_=", "op_<", "op_<=", "op_>", "op_>="})
-#: Kinds of join whose condition may be moved into that side.
+#: The join kinds whose condition may be pushed into that side.
 _LEFT_SHRINKS: Final = frozenset({"inner", "cross", "right", "semi"})
 _RIGHT_SHRINKS: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
 
 
 def narrow_outer_joins(relation: Relation) -> Relation:
-    """Make an outer join inner (or one-sided) where rows with a missing side are dropped above anyway."""
+    """Turn an outer join into an inner or one-sided join where a predicate above it rejects the NULL-extended rows."""
     return _narrow(relation, [])
 
 
 def _narrow(relation: Relation, predicates: Predicates) -> Relation:
+    """Simplify the outer joins in a tree, given the predicates that its rows must satisfy further up."""
     match relation:
         case Filter():
             child = _narrow(relation.child, [*predicates, *conjuncts(relation.predicate)])
@@ -287,6 +297,7 @@ def _narrow(relation: Relation, predicates: Predicates) -> Relation:
 
 
 def _narrow_join(join: Join, predicates: Predicates) -> Relation:
+    """Simplify one join's kind using the null-rejecting predicates above it, and recurse into its inputs."""
     left_ids, right_ids = output_ids(join.left), output_ids(join.right)
     kind = join.kind
     if kind in ("right", "full") and any(rejects_nulls(p, left_ids) for p in predicates):
@@ -301,7 +312,7 @@ def _narrow_join(join: Join, predicates: Predicates) -> Relation:
     return with_children(join, [_narrow(join.left, to_left), _narrow(join.right, to_right)])
 
 
-#: Functions that give NULL when any argument is NULL, and booleans among them that are then not true.
+#: Functions that return NULL if any argument is NULL. The boolean ones among them are then not true.
 STRICT_FUNCTIONS: Final = frozenset(
     {
         f"op_{sign}"
@@ -311,7 +322,7 @@ STRICT_FUNCTIONS: Final = frozenset(
 
 
 def rejects_nulls(predicate: Expression, ids: frozenset[int]) -> bool:
-    """Whether the predicate is surely not true when all those columns are NULL."""
+    """Return True if the predicate cannot be true when all the columns ``ids`` are NULL."""
     match predicate:
         case Call(function="op_and"):
             return any(rejects_nulls(argument, ids) for argument in predicate.arguments)
@@ -324,7 +335,7 @@ def rejects_nulls(predicate: Expression, ids: frozenset[int]) -> bool:
 
 
 def _is_null_with(expression: Expression, ids: frozenset[int]) -> bool:
-    """Whether the expression is surely NULL when all those columns are."""
+    """Return True if the expression is certain to be NULL when all the columns ``ids`` are NULL."""
     match expression:
         case Column():
             return expression.id in ids
@@ -345,7 +356,7 @@ def _is_null_with(expression: Expression, ids: frozenset[int]) -> bool:
 
 
 def drop_constant_filters(relation: Relation) -> Relation:
-    """A filter that is always true goes; below one that is never true there is nothing."""
+    """Remove always-true filters, replace always-false ones with an empty relation, and propagate emptiness upwards."""
     relation = with_children(relation, [drop_constant_filters(child) for child in children(relation)])
     match relation:
         case Filter() if any(is_false(p) for p in conjuncts(relation.predicate)):
@@ -375,6 +386,7 @@ def drop_constant_filters(relation: Relation) -> Relation:
 
 
 def _is_empty_join(join: Join) -> bool:
+    """Return True if the join returns no rows because an input that it needs is an empty relation."""
     left, right = is_nothing(join.left), is_nothing(join.right)
     if join.kind in ("inner", "cross", "semi"):
         return left or right
@@ -396,9 +408,10 @@ def _without_empty_branches(union: SetOperation) -> Relation:
 
 
 def nothing(relation: Relation) -> Values:
-    """No rows, with the columns of the relation."""
+    """Return a Values operator with no rows and the same columns as the relation."""
     return Values(rows=(), columns=output_columns(relation))
 
 
 def is_nothing(relation: Relation) -> bool:
+    """Return True if the relation is a Values operator with no rows."""
     return isinstance(relation, Values) and not relation.rows

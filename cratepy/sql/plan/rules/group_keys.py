@@ -1,4 +1,4 @@
-"""Keys of a GROUP BY that tell no groups apart are computed once for each group instead of each row.
+"""Removes GROUP BY keys that do not distinguish any groups, and computes them once per group instead of once per row.
 
 ::
 
@@ -19,21 +19,26 @@ from cratepy.model.types import IDENTICAL_KINDS
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import columns_of, map_parts, map_relations, passed_on
 
-#: Each key is compared with all others.
+#: The rule is skipped for more keys than this, because each key is compared with all the others.
 _KEYS_MAX: Final = 64
 
 
 def drop_dependent_keys(relation: Relation) -> Relation:
-    """Constants, repeated keys and functions of other keys move above the aggregation."""
+    """Move group keys that are constants, duplicates or functions of other keys to a projection above
+    the aggregation.
+    """
     return map_relations(relation, _with_own_keys)
 
 
 def _with_own_keys(operator: Relation) -> Relation:
+    """If the operator is an aggregation with dependent keys, return it without them, below a projection
+    that adds them.
+    """
     if not isinstance(operator, Aggregation) or not 1 < len(operator.keys) <= _KEYS_MAX:
         return operator
     kept = list(operator.keys)
     for key in reversed(operator.keys):
-        # One has to stay: without keys there is a group even of no rows.
+        # One key has to stay: without keys, an empty input would still produce a group.
         others = [other for other in kept if other.id != key.id]
         if others and _over_keys(key.expression, others) is not None:
             kept = others
@@ -44,12 +49,15 @@ def _with_own_keys(operator: Relation) -> Relation:
         passed_on(column) if (computed := dropped.get(column.id)) is None else Item(column.id, column.name, computed)
         for column in output_columns(operator)
     )
-    assert None not in dropped.values(), "what a dropped key stood for is made of those that are left"
+    assert None not in dropped.values(), "a dropped key must be computable from the remaining keys"
     return Project(msgspec.structs.replace(operator, keys=tuple(kept)), items)
 
 
 def _over_keys(expression: Expression, keys: Sequence[Item]) -> Expression | None:
-    """The expression as one of the keys' values; None if it needs anything else of a row."""
+    """Rewrite an expression in terms of the given group keys.
+
+    Return None if it is volatile or needs any other column.
+    """
     if is_volatile(expression):
         return None
     usable = [key for key in keys if key.expression.type.kind in IDENTICAL_KINDS and columns_of(key.expression)]

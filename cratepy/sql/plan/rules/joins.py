@@ -1,13 +1,14 @@
-"""The order of inner joins: equalities before products, and of these the one with the fewest rows first.
+"""Reorders inner joins greedily: equi-joins before cross products, and the join with the fewest estimated rows first.
 
-``FROM a, b, c WHERE a.x = c.x AND c.y = b.y`` is written as ``(a × b) ⋈ c``. The members of such a tree, whatever they are,
-are joined again two by two: each time the pair that an equality connects and that likely gives the fewest rows, then one that
-another condition connects; only when no condition connects two of them, the two smallest are multiplied. So a join may be
-joined with another. Where sizes are not known the written order decides.
+``FROM a, b, c WHERE a.x = c.x AND c.y = b.y`` is written as ``(a × b) ⋈ c``. The inputs ("members") of such a tree are
+rejoined in pairs. Each step picks the pair that an equality connects and that has the smallest estimated result, or
+else a pair that another condition connects. Only if no condition connects any pair are the two smallest cross-joined.
+The result may be a bushy tree. If sizes are unknown, the written order decides.
 
-The tree stays as it was written unless the new one has fewer products or promises much less work: sizes are guesses, and
-somebody may have written the order on purpose. Outer, semi and anti joins are members like tables and never taken apart; a semi or
-anti join that tests one member of the joins below it moves down to that, if it has no more rows there.
+The written order is kept unless the new one has fewer cross products or much less estimated work, because sizes are
+estimates and the user may have chosen the order on purpose. Outer, semi and anti joins are members and are never taken
+apart. A semi or anti join that tests only one member of the joins below it moves down to that member, if it has no more
+rows there.
 """
 
 from __future__ import annotations
@@ -31,32 +32,34 @@ Members = frozenset[int]
 
 @dataclass(frozen=True, slots=True)
 class _Condition:
-    """A condition of the joins; members are numbered."""
+    """One conjunct of the join conditions, with the numbers of the members that it refers to."""
 
     expression: Expression
     members: Members
-    #: What the two sides of an equality name; None: it is none, or one side is a constant.
+    #: The members on each side of an equality. None if it is not an equality, or if one side is a constant.
     sides: tuple[Members, Members] | None
-    #: Of the pairs of rows it is asked for, so many pass.
+    #: The fraction of row pairs that satisfy the condition.
     share: float
-    #: Others wait for the last join.
+    #: True if it may be applied as soon as its members are joined. Otherwise it waits for the last join.
     is_early: bool
 
 
 @dataclass(frozen=True, slots=True)
 class _Part:
-    """Members that are joined already."""
+    """A subtree of members that are already joined, with its estimated rows and cost."""
 
     relation: Relation
     members: Members
     rows: float
-    #: Rows that the joins take, and pairs that those without an equality look at.
+    #: The input rows of its joins, plus the row pairs that joins without an equality examine.
     work: float = 0.0
     products: int = 0
 
 
 def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
-    """The relation with its inner joins in another order where that is much better."""
+    """Reorder the inner joins of a relation where that removes a cross product or greatly reduces the
+    estimated work.
+    """
     if isinstance(relation, Join) and relation.kind in ("semi", "anti"):
         relation = _lowered(relation, estimates)
     if not _is_inner(relation):
@@ -72,7 +75,7 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
     conditions = _conditions(written, members, estimates)
     before = _as_written(written, iter(parts), iter(conditions))
     after = _ordered(parts, conditions)
-    # The members are read in any order, and that is the cheaper part of the work.
+    # The members have to be read in any order, and that is the cheaper part of the work.
     reading = 0 if estimates is UNKNOWN else 0.9 * sum(sizes)
     if after.products < before.products or (after.work - reading) * limits.JOIN_ORDER_GAIN_MIN <= before.work - reading:
         return with_output(after.relation, output_columns(relation))
@@ -83,6 +86,7 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
 
 
 def _lowered(test: Join, estimates: Estimates) -> Relation:
+    """Push a semi or anti join down to the one member of the inner joins that it tests, if that has no more rows."""
     joins = test.left
     while isinstance(joins, Project) and all(map(is_passed_on, joins.items)):
         joins = joins.child
@@ -103,6 +107,7 @@ def _is_inner(relation: Relation) -> bool:
 
 
 def _members(relation: Relation) -> Iterator[Relation]:
+    """Yield the inputs of a tree of inner and cross joins, from left to right."""
     if _is_inner(relation):
         for child in children(relation):
             yield from _members(child)
@@ -111,13 +116,14 @@ def _members(relation: Relation) -> Iterator[Relation]:
 
 
 def _with_members(relation: Relation, members: Iterator[Relation]) -> Relation:
+    """Rebuild a tree of inner and cross joins with its inputs replaced by the next ones from ``members``."""
     if _is_inner(relation):
         return with_children(relation, [_with_members(child, members) for child in children(relation)])
     return next(members)
 
 
 def _conditions(relation: Relation, members: Sequence[Relation], estimates: Estimates) -> list[_Condition]:
-    """Those of the lower joins first."""
+    """Return the conjuncts of all conditions in a tree of inner joins, with their selectivities, lower joins first."""
     owners = {id_: number for number, member in enumerate(members) for id_ in output_ids(member)}
 
     so_far: dict[Members, list[float]] = {}
@@ -136,7 +142,7 @@ def _conditions(relation: Relation, members: Sequence[Relation], estimates: Esti
                 shares = so_far.setdefault(one | other, [])
                 shares.append(share)
                 share = share_of_all(shares, of_sides, estimates) / share_of_all(shares[:-1], of_sides, estimates)
-        # What can raise waits for the last join, unless rows are found by it: others may still drop the row it fails for.
+        # A non-key condition that can raise waits for the last join, because other joins may drop the row it fails on.
         is_early = (sides is not None or not may_fail(predicate)) and not is_volatile(predicate)
         return _Condition(predicate, named(predicate), sides, 1.0 if estimates is UNKNOWN else share, is_early)
 
@@ -153,6 +159,7 @@ def _conditions(relation: Relation, members: Sequence[Relation], estimates: Esti
 
 
 def _as_written(relation: Relation, parts: Iterator[_Part], conditions: Iterator[_Condition]) -> _Part:
+    """Estimate the rows and the cost of the join tree in its written order."""
     if not (isinstance(relation, Join) and _is_inner(relation)):
         return next(parts)
     left = _as_written(relation.left, parts, conditions)
@@ -161,7 +168,7 @@ def _as_written(relation: Relation, parts: Iterator[_Part], conditions: Iterator
 
 
 def _ordered(parts: Sequence[_Part], conditions: Sequence[_Condition]) -> _Part:
-    """Two parts joined at a time, until there is one."""
+    """Join the subtrees greedily, the best pair at a time, until one is left."""
     while len(parts) > 1:
         left, right = _next_pair(parts, conditions)
         members, is_last = left.members | right.members, len(parts) == 2
@@ -174,9 +181,9 @@ def _ordered(parts: Sequence[_Part], conditions: Sequence[_Condition]) -> _Part:
 
 
 def _next_pair(parts: Sequence[_Part], conditions: Sequence[_Condition]) -> tuple[_Part, _Part]:
-    """The parts to join next, in their written order."""
+    """Choose the two subtrees to join next, and return them in their written order."""
     owners = {member: place for place, part in enumerate(parts) for member in part.members}
-    #: Places of two parts → whether an equality connects them, and how many of their pairs pass.
+    #: For each pair of subtree indexes: whether an equality connects them, and the combined selectivity.
     links: dict[tuple[int, int], tuple[bool, float]] = {}
     for condition in conditions:
         places = sorted({owners[member] for member in condition.members})
@@ -200,7 +207,7 @@ def _next_pair(parts: Sequence[_Part], conditions: Sequence[_Condition]) -> tupl
 
 
 def _equates(condition: _Condition, left: _Part, right: _Part) -> bool:
-    """Whether it is an equality of something of the one and something of the other."""
+    """Return True if the condition equates an expression of one subtree with an expression of the other."""
     if condition.sides is None:
         return False
     one, other = condition.sides
@@ -208,6 +215,7 @@ def _equates(condition: _Condition, left: _Part, right: _Part) -> bool:
 
 
 def _joined(left: _Part, right: _Part, conditions: Sequence[_Condition]) -> _Part:
+    """Join two subtrees on the given conditions, and estimate the rows and the cost of the result."""
     on = conjunction([condition.expression for condition in conditions])
     pairs = left.rows * right.rows
     rows = pairs

@@ -1,8 +1,8 @@
-"""Limits and orders: stop early, sort little.
+"""Pushes limits and sorts down the tree, so that inputs stop early and fewer rows are sorted.
 
-``LIMIT n OFFSET m`` above a branching or distributed input means that no branch need give more than n + m rows; the outer
-limit stays. Counts may be parameters: n + m is then an expression that is computed when the statement runs, and NULL (no
-limit) stays NULL through the addition. Behaviour after CrateDB's ``MoveLimitBeneathEval``, ``MoveLimitBeneathRename``,
+With ``LIMIT n OFFSET m`` above a union or a distributed input, no branch has to return more than n + m rows; the outer
+limit stays. The counts may be parameters. In that case n + m is an expression that is evaluated at run time, and NULL
+(no limit) stays NULL. Follows CrateDB's ``MoveLimitBeneathEval``, ``MoveLimitBeneathRename``,
 ``MoveOrderBeneathUnion``, ``MoveOrderBeneathEval`` and ``OrderBy``'s redundancy rules.
 """
 
@@ -31,7 +31,10 @@ _BIGINT_MAX: Final = 2**63 - 1
 
 
 def rows_wanted(limit: Limit) -> Expression | None:
-    """How many rows a limit reads at most: count + offset; None if there is no count, or no table has so many rows."""
+    """Return an expression for the most input rows that a limit reads: count + offset.
+
+    Returns None if there is no count, or if the sum exceeds the range of bigint.
+    """
     count, offset = limit.count, limit.offset
     if count is None or (isinstance(count, Literal) and count.value is None):
         return None
@@ -39,8 +42,8 @@ def rows_wanted(limit: Limit) -> Expression | None:
         return count
     if isinstance(count, Literal) and isinstance(offset, Literal):
         return Literal(count.value + offset.value, BIGINT) if count.value + offset.value <= _BIGINT_MAX else None
-    # A NULL offset is none, so the sum must not become NULL with it. Nor may it overflow: clients send the largest bigint
-    # as the count to ask for all rows.
+    # A NULL offset means none, so it must not make the sum NULL. The sum must not overflow either: clients send the
+    # largest bigint as the count to ask for all rows.
     count, zero = _as_bigint(count), Literal(0, BIGINT)
     room = Call("op_-", (Literal(_BIGINT_MAX, BIGINT), Call("greatest", (count, zero), BIGINT)), BIGINT)
     skipped = Call("least", (Call("coalesce", (_as_bigint(offset), zero), BIGINT), room), BIGINT)
@@ -52,7 +55,7 @@ def _as_bigint(expression: Expression) -> Expression:
 
 
 def push_limits_down(relation: Relation) -> Relation:
-    """Limits below projections, into the branches of UNION ALL, and into scans."""
+    """Push limits below projections, into the branches of UNION ALL, and into scans."""
     return map_relations(relation, _push_limit)
 
 
@@ -76,7 +79,7 @@ def _push_limit(relation: Relation) -> Relation:
                 return relation
             return msgspec.structs.replace(relation, child=msgspec.structs.replace(child, children=branches))
         case Scan(filter=None) | ExternalScan():
-            # A shard cannot count the rows that pass a filter before it has tested them.
+            # A shard cannot count the rows that pass a filter before it has evaluated it.
             wanted = rows_wanted(relation)
             if not isinstance(wanted, Literal) or child.limit is not None:
                 return relation
@@ -86,17 +89,19 @@ def _push_limit(relation: Relation) -> Relation:
 
 
 def _is_refused(expression: Expression | None) -> bool:
-    """Whether it is a count that the statement will fail for when it runs."""
+    """Return True if a LIMIT or OFFSET is a negative literal, for which the statement fails at run time."""
     return isinstance(expression, Literal) and isinstance(expression.value, int) and expression.value < 0
 
 
 def _limited(branch: Relation, wanted: Expression) -> Relation:
+    """Limit a UNION ALL branch to ``wanted`` rows, unless it already has such a limit."""
     if _is_limited(branch, wanted):
         return branch
     return _push_limit(Limit(branch, wanted))
 
 
 def _is_limited(branch: Relation, wanted: Expression) -> bool:
+    """Return True if a branch already has a limit that reads at most ``wanted`` rows."""
     while isinstance(branch, Project):
         branch = branch.child
     if not isinstance(branch, Limit):
@@ -108,9 +113,9 @@ def _is_limited(branch: Relation, wanted: Expression) -> bool:
 
 
 def push_sorts_down(relation: Relation) -> Relation:
-    """Top-n: sort before computing what the sort does not need, and within each branch of UNION ALL.
+    """Push a top-k (a sort with a limit) below projections that it does not need, and into the branches of UNION ALL.
 
-    Of two sorts one directly on the other only the upper counts.
+    A sort directly below another sort is removed.
     """
     return map_relations(relation, _push_sort)
 
@@ -141,6 +146,9 @@ def _push_sort(relation: Relation) -> Relation:
 
 
 def _sorted_branch(union: SetOperation, branch: Relation, sort: Sort, wanted: Expression) -> Relation:
+    """Sort one UNION ALL branch by the union's sort keys and limit it to ``wanted`` rows, unless it is
+    already limited.
+    """
     if _is_limited(branch, wanted):
         return branch
     pairs = zip(union.columns, output_columns(branch), strict=True)

@@ -1,7 +1,7 @@
-"""MATCH: conjuncts become queries of the text index, and ORDER BY _score DESC LIMIT k asks it for the best rows only.
+"""Turns MATCH conjuncts into text index queries, and ``ORDER BY _score DESC LIMIT k`` into a top-k search.
 
-After CrateDB's ``LuceneQueryBuilder`` (a conjunct is a query) and Lucene's top-k collectors. A MATCH below OR or NOT stays
-what the analyzer made it: a boolean column of its scan.
+Follows CrateDB's ``LuceneQueryBuilder`` (a conjunct is a query) and Lucene's top-k collectors. A MATCH below OR or NOT
+remains a boolean column of its scan, as the analyzer made it.
 """
 
 from __future__ import annotations
@@ -19,11 +19,12 @@ SCORE = "_score"
 
 
 def require_matches(relation: Relation) -> Relation:
-    """A MATCH that every row has to satisfy goes from the scan's filter to its index query."""
+    """Move each MATCH that every row must satisfy from its scan's filter to the scan's index query."""
     return map_relations(relation, _required)
 
 
 def _required(relation: Relation) -> Relation:
+    """If the operator is a scan, mark the MATCH conjuncts of its filter as required and remove them from the filter."""
     if not isinstance(relation, Scan) or relation.filter is None or not relation.matches:
         return relation
     sources = {match.source for match in relation.matches}
@@ -45,7 +46,9 @@ def _required(relation: Relation) -> Relation:
 
 
 def _with_alternatives(scan: Scan, predicates: Sequence[Expression], by_id: Mapping[int, str]) -> Scan:
-    """``MATCH … OR MATCH …``: the index finds the rows of each."""
+    """Set a scan's ``any_of`` if a predicate is ``MATCH … OR MATCH …``, so that the index finds the rows
+    of each match.
+    """
     if any(match.is_required for match in scan.matches):
         return scan
     for predicate in predicates:
@@ -57,11 +60,12 @@ def _with_alternatives(scan: Scan, predicates: Sequence[Expression], by_id: Mapp
 
 
 def take_best_matches(relation: Relation) -> Relation:
-    """``ORDER BY _score DESC [, …] LIMIT k`` over a MATCH: each shard gives its best k rows."""
+    """Make each shard return only its top k rows for ``ORDER BY _score DESC [, …] LIMIT k`` over a MATCH."""
     return map_relations(relation, _best)
 
 
 def _best(relation: Relation) -> Relation:
+    """If the operator is a limit over a sort by score over a full-text scan, add a top-k limit to the scan."""
     match relation:
         case Limit(child=Sort(child=Scan(best=None, limit=None) as scan, keys=(first, *others)) as sort):
             wanted = rows_wanted(relation)
@@ -80,13 +84,14 @@ def _best(relation: Relation) -> Relation:
 
 
 def _is_answered_by_index(scan: Scan) -> bool:
-    """Whether the index alone knows which rows the scan gives."""
+    """Return True if the text index alone determines the scan's rows, without any other filter."""
     if scan.filter is None:
         return any(match.is_required for match in scan.matches)
     return bool(scan.any_of) and len(conjuncts(scan.filter)) == 1
 
 
 def _is_by_score(scan: Scan, key: SortKey) -> bool:
+    """Return True if the sort key is the scan's ``_score`` in descending order."""
     if not key.is_descending or not isinstance(key.expression, Column):
         return False
     return any(column.id == key.expression.id and column.source == SCORE for column in scan.columns)

@@ -1,9 +1,9 @@
-"""Leaves: a subscript of a stored object column is read as the column of its own that segments keep of it.
+"""Replaces subscripts of stored object columns with reads of the sub-columns that segments store separately.
 
-``o['a']['b']`` above a scan of ``o`` becomes a column of the scan with the source ``c5['a']['b']``; then filters,
-groups and sorts by parts of objects never decode JSON, and statistics skip blocks by them. The whole object stays what it
-is where it is asked for. A subscript goes as far down as its object is passed on unchanged; where it is not (above a
-GROUP BY of the object, in a set operation) it stays a subscript. Which subscripts have a leaf: ``model.subcolumns``.
+``o['a']['b']`` above a scan of ``o`` becomes a scan column with the source ``c5['a']['b']``. Filters, groups and sorts
+on object fields then never decode JSON, and block statistics apply to them. The whole object is still read where it is
+needed. A subscript is pushed down as far as its object is passed through unchanged; elsewhere (above a GROUP BY of the
+object, or a set operation) it stays a subscript. ``model.subcolumns`` decides which subscripts have a sub-column.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ _NOTHING: frozenset[Key] = frozenset()
 
 
 def take_leaves(relation: Relation) -> Relation:
-    """The tree with subscripts of stored objects as columns of their scans; the output is the same."""
+    """Replace subscripts of stored objects with sub-columns of their scans. The tree's output stays the same."""
     objects: dict[int, tuple[Scan, ScanColumn]] = {}
     for operator in operators(relation):
         if isinstance(operator, Scan):
@@ -77,6 +77,8 @@ def _is_object(column: ScanColumn) -> bool:
 
 
 class _Taker:
+    """Rewrites one operator tree to read sub-columns in place of subscripts, allocating their column ids."""
+
     def __init__(self, objects: dict[int, tuple[Scan, ScanColumn]], relation: Relation) -> None:
         self._objects = objects
         self._ids = count(max(all_ids(relation), default=0) + 1)
@@ -84,7 +86,9 @@ class _Taker:
         self._available: dict[int, frozenset[int]] = {}
 
     def take(self, relation: Relation, wanted: frozenset[Key]) -> Relation:
-        """The operator with its subscripts taken, giving the columns of ``wanted``, too."""
+        """Rewrite an operator and its inputs to use sub-columns, and make it also return the sub-columns
+        in ``wanted``.
+        """
         match relation:
             case Scan():
                 return self._scan(relation, wanted)
@@ -108,6 +112,7 @@ class _Taker:
                 return with_children(relation, [self._alone(child) for child in children(relation)])
 
     def _with_children(self, before: Join, own: Relation, keys: frozenset[Key]) -> Relation:
+        """Rewrite both inputs of a join, asking each for the sub-columns of the objects that it provides."""
         sides = []
         for child in (before.left, before.right):
             available = self._passed(child)
@@ -115,10 +120,13 @@ class _Taker:
         return with_children(own, sides)
 
     def _alone(self, relation: Relation) -> Relation:
-        """A tree whose columns are read by position, or by nobody."""
+        """Rewrite a subtree whose output columns must stay exactly the same, because they are read by position or not
+        at all.
+        """
         return with_output(self.take(relation, _NOTHING), output_columns(relation))
 
     def _project(self, project: Project, wanted: frozenset[Key]) -> Relation:
+        """Rewrite a projection and its input, and pass the ``wanted`` sub-columns through it."""
         own, keys = self._rewritten(project)
         assert isinstance(own, Project)
         given = {item.id for item in own.items}
@@ -133,6 +141,7 @@ class _Taker:
         return with_children(own, [self.take(project.child, wanted | keys)])
 
     def _scan(self, scan: Scan, wanted: frozenset[Key]) -> Relation:
+        """Rewrite a scan's own expressions, and add the sub-columns that they or the operators above it need."""
         own, keys = self._rewritten(scan)
         assert isinstance(own, Scan)
         known = {column.id for column in scan.columns}
@@ -142,7 +151,9 @@ class _Taker:
     # --- expressions -------------------------------------------------------------------------------------------------
 
     def _rewritten(self, relation: Relation) -> tuple[Relation, frozenset[Key]]:
-        """The operator's own expressions over leaves, and which these are."""
+        """Replace the subscripts in an operator's own expressions, and return the operator with the sub-columns that it
+        now uses.
+        """
         found: set[Key] = set()
         below = [relation] if isinstance(relation, Scan) else list(children(relation))
         if isinstance(relation, Apply):
@@ -164,7 +175,10 @@ class _Taker:
         return map_expressions(relation, lambda expression: transform(expression, change)), frozenset(found)
 
     def _column(self, key: Key) -> ScanColumn | None:
-        """The column of the scan that the key is, new or there already; None if it is no leaf."""
+        """Return the scan column, existing or new, for an (object id, path) key.
+
+        Return None if the path is not a sub-column.
+        """
         if key not in self._columns:
             scan, base = self._objects[key[0]]
             leaf = subcolumn_at(base.source, base.type, key[1])
@@ -172,21 +186,26 @@ class _Taker:
         return self._columns[key]
 
     def _of_leaf(self, scan: Scan, base: ScanColumn, leaf: Subcolumn) -> ScanColumn:
+        """Return the scan's column for a sub-column, or create one with a new id."""
         for column in scan.columns:
             if column.source == leaf.source:
                 return column
         return ScanColumn(next(self._ids), part_path(base.name, *leaf.path), leaf.type, leaf.source)
 
-    # --- what is passed on -------------------------------------------------------------------------------------------
+    # --- available objects -------------------------------------------------------------------------------------------
 
     def _passed(self, relation: Relation) -> frozenset[int]:
-        """Ids of the object columns whose leaves can be had in the operator's output."""
+        """Return the ids of the stored object columns that reach the operator's output unchanged.
+
+        The result is cached.
+        """
         found = self._available.get(id(relation))
         if found is None:
             found = self._available[id(relation)] = self._find_passed(relation)
         return found
 
     def _find_passed(self, relation: Relation) -> frozenset[int]:
+        """Compute the uncached result of :meth:`_available_objects`."""
         match relation:
             case Scan():
                 return frozenset(column.id for column in relation.columns if column.id in self._objects)
@@ -209,7 +228,7 @@ def _has_subscript(expression: Expression) -> bool:
 
 
 def _key(expression: Expression) -> Key | None:
-    """The column and the path of a subscript by names alone, else None."""
+    """Return (column id, keys) if the expression is a column subscripted only by string literals, otherwise None."""
     path: list[str] = []
     while isinstance(expression, Call) and expression.function == "subscript":
         name = expression.arguments[1]
