@@ -1,4 +1,5 @@
-"""One runnable script per claim of speed; every figure is a ratio against a peer in the same run.
+"""Benchmarks, with one runnable script for each performance claim. ``python -m benchmarks`` runs them all.
 
-Machines are noisy and differ: absolute times say little, ratios within one run carry over. ``python -m benchmarks`` runs all.
+Every figure is a ratio against a baseline measured in the same run. Machines differ and are noisy, so absolute times
+say little, while ratios within one run carry over.
 """

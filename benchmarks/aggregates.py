@@ -1,4 +1,4 @@
-"""Aggregates that look at the values of a group together, over two million rows, against DuckDB's own table."""
+"""Compares aggregates that need all values of a group with DuckDB's native tables, over two million rows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from benchmarks.common import Claim, cratepy_node
 ROWS = 2_000_000
 GROUPS = 100_000
 CREATE = "CREATE TABLE points (x double, g bigint, k integer, s text, d numeric(18, 4)) CLUSTERED INTO 4 SHARDS"
-#: Name → ours and theirs. percentile takes the value at ⌊n·q⌋, quantile_disc the one at ⌈n·q⌉ - 1: the same if n·q is not whole.
+#: The expression for cratepy and for DuckDB, by name. percentile takes the value at ⌊n·q⌋ and quantile_disc the one at
+#: ⌈n·q⌉ - 1, which agree if n·q is not an integer.
 QUERIES = {
     "sum": ("sum(x)", "sum(x)"),
     "count(DISTINCT double)": ("count(DISTINCT x)", "count(DISTINCT x)"),

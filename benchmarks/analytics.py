@@ -1,4 +1,4 @@
-"""Group-bys and joins over ten times the New York flights (3.4 M rows), against DuckDB's own tables."""
+"""Compares GROUP BY and joins with DuckDB's native tables, over ten copies of the New York flights (3.4 M rows)."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def compared(
     aim: float = 3,
     runs: int = RUNS,
 ) -> Claim:
-    """One query of both, in turn; they have to give the same rows."""
+    """Check that both systems return the same rows for a query, time them alternately, and return the medians."""
     problem = difference(ours(), theirs(), is_ordered=False)
     if problem is not None:
         raise RuntimeError(f"{name}: {problem}")

@@ -1,4 +1,4 @@
-"""Batches of 1,000 rows of 8 columns: bulk_args over HTTP and executemany over asyncpg, against asyncpg and PostgreSQL."""
+"""Compares bulk inserts of 1,000 rows of 8 columns (HTTP bulk_args, asyncpg executemany) with PostgreSQL."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The click queries over 30 million rows, on a node that the kernel kills if it takes more than 2 GiB.
+"""Runs the click queries over 30 million rows on a node that the kernel kills if it uses more than 2 GiB.
 
-The node runs in a control group of its own below that of this process, which takes root or a delegated group.
+The node runs in its own cgroup below that of this process, which requires root or a delegated cgroup.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def run() -> list[Claim]:
 
 @contextlib.contextmanager
 def memory_group(limit_bytes: int) -> Iterator[Path]:
-    """A new group with this limit, of version 1 or 2. It has to be empty when it is left."""
+    """Create a cgroup (v1 or v2) with this memory limit, and remove it on exit. It must be empty by then."""
     groups = Path("/proc/self/cgroup").read_text()
     first = re.search(r"^\d+:memory:(.*)$", groups, re.MULTILINE)
     own = f"/sys/fs/cgroup/memory{first[1]}" if first else f"/sys/fs/cgroup{groups.rpartition('::')[2].strip()}"

@@ -1,4 +1,7 @@
-"""Small statements alone and beside the click queries; an equality on a column that is no key, beside PostgreSQL with an index."""
+"""Measures the latency of small statements, both alone and concurrently with the click queries.
+
+It also compares an equality filter on a non-key column with PostgreSQL using an index.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ SMALL = {
     "write": "UPDATE small SET n = n + 1 WHERE id = 1",
     "groups of 1,000 rows": "SELECT n % 3, count(*) FROM small GROUP BY 1",
 }
-#: Between two small statements: a client that never pauses would keep a processor for itself.
+#: The pause between small statements. A client that never pauses would occupy a whole core.
 PAUSE_S = 0.002
 MILLION = "CREATE TABLE million AS SELECT n AS id, n * 7919 % 999983 AS other FROM generate_series(1::bigint, 1000000::bigint) g(n)"
 
@@ -51,6 +54,7 @@ def _ask_large(dsn: str) -> None:
 
 
 def _tails(dsn: str) -> dict[str, float]:
+    """Return the p99 latency of each small statement, in milliseconds."""
     found = {}
     with psycopg.connect(dsn, autocommit=True) as connection:
         for name, sql in SMALL.items():

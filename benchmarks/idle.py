@@ -1,4 +1,4 @@
-"""From process start to the first answer, and the memory of an idle node. The peers are fixed bounds: one second, 100 MiB."""
+"""Measures a node's startup time and its idle memory and CPU, against fixed limits: one second, 100 MiB and 1 %."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Joins of eight tables written in a bad order, against DuckDB, and against the same joins as they are written."""
+"""Compares badly ordered joins of eight tables with DuckDB, and with the same joins executed in the written order."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pyarrow.parquet
 from benchmarks.analytics import compared
 from benchmarks.common import Claim, cratepy_node
 
-#: Table → its rows; every table has a key, a kind of ten, and refers to those before it.
+#: The row count of each table. Every table has a key, a ``kind`` with ten values, and references to earlier tables.
 TABLES = {"region": 10, "store": 200, "maker": 500, "product": 5_000, "client": 20_000, "purchase": 100_000, "item": 400_000, "visit": 200_000}  # fmt: skip
 REFERENCES = {
     "store": ("region",),

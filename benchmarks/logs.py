@@ -1,4 +1,4 @@
-"""What people ask of logs, beside DuckDB: functions of every row, and words that a third of the rows have."""
+"""Compares typical log queries with DuckDB: per-row functions, and searches for a word in a third of the rows."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from benchmarks.common import Claim, cratepy_node
 ROWS = """SELECT eventtime AS ts, eventtime - INTERVAL (abs(clientip) % 999) SECOND AS began, url, clientip::text AS number,
     [mobilephonemodel, searchphrase] AS tags, title || CASE WHEN age > 30 THEN ' error' ELSE '' END AS line, watchid AS id"""
 TABLE = "CREATE TABLE logs (ts timestamp, began timestamp, url text, number text, tags text[], line text INDEX USING FULLTEXT, id bigint)"
-#: Ours, and DuckDB's words for it where they differ.
+#: The SQL for cratepy, and for DuckDB where it differs.
 QUERIES = {
     "texts as numbers": ("SELECT sum(number::bigint) FROM logs", None),
     "days": ("SELECT count(DISTINCT ts::date) FROM logs", None),

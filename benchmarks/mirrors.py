@@ -1,4 +1,4 @@
-"""How fast rows are copied by a resize and by a subscription, against INSERT … SELECT into another table, and what clients notice."""
+"""Compares the copy speed of a resize and a subscription with INSERT … SELECT, and measures write pauses and lag."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What partitions cost: one node with 1,000 partitions of four shards, against a table that has the same rows without any.
+"""Measures the cost of partitions: one node with 1,000 partitions of four shards, against the same rows unpartitioned.
 
-A node starts, and plans statements about single days, with and without the partitions; the peer of writing to a hundred partitions at once is the
-same block for one. ``BENCH_PARTITIONS`` makes others than 1,000.
+It times startup and the planning of queries on single days, with and without partitions. A write to a hundred
+partitions is compared with the same batch written to one. ``BENCH_PARTITIONS`` changes the number of partitions.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def _insert(node: Node, table: str, *, days: int) -> None:
 
 
 def _start_seconds(node: Node) -> float:
-    """The median of some starts, until the node answers."""
+    """Restart the node several times, and return the median time until it is ready."""
     seconds = []
     for _ in range(STARTS):
         node.stop()
@@ -68,7 +68,7 @@ def _start_seconds(node: Node) -> float:
 
 
 def _compared(node: Node, name: str, statement: str) -> Claim:
-    """Both tables by turns; each statement has a number of its own where it takes one, so that it is planned anew."""
+    """Time a statement on both tables alternately. A varying number in it, if it takes one, forces a new plan."""
     times: dict[str, list[float]] = {"parts": [], "plain": []}
     for turn in range(ROUNDS):
         for table, found in times.items():
@@ -81,7 +81,7 @@ def _compared(node: Node, name: str, statement: str) -> Claim:
 
 
 def _writes(node: Node) -> Claim:
-    """10,000 rows for 100 partitions, and for one."""
+    """Compare writing 10,000 rows to 100 partitions with writing them to one."""
     rates = []
     for days in (100, 1):
         seconds = []

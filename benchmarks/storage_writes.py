@@ -1,7 +1,8 @@
-"""Rows into a shard: bulk inserts and upserts, durable and on one core, against Arrow files and DuckDB.
+"""Compares durable bulk inserts and upserts into one shard, on one core, with Arrow files and DuckDB.
 
-Durable means that the translog was synced after each batch, as a client that waits for its answer sees it. The peers sync
-as often: an Arrow IPC stream is flushed to disk and DuckDB commits after every batch. DuckDB keeps a primary key, as we do.
+The translog is synced after each batch, as it is for a client that waits for its reply. The baselines sync just as
+often: the Arrow IPC stream is flushed to disk, and DuckDB commits, after every batch. DuckDB maintains a primary key,
+as cratepy does.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _UPSERTS = 200
 
 
 def insert(bench: Bench) -> Iterator[Figure]:
-    """Bulk insert of 8-column rows, batches of 10,000."""
+    """Measure bulk inserts of 8-column rows in batches of 10,000."""
     rows = _INSERT_ROWS
     given = list(event_batches(rows))
     with one_core():
@@ -52,7 +53,7 @@ def insert(bench: Bench) -> Iterator[Figure]:
 
 
 def _insert(bench: Bench, definition: TableDefinition, given: list[WriteBatch]) -> tuple[float, float]:
-    """Rows a second: of the writes, and with what makes them visible and joins segments."""
+    """Return the rows per second for the writes alone, and including the refresh and its merges."""
     shard = bench.open(definition)
     rows = sum(len(batch.ids) for batch in given)
     watch = Stopwatch()
@@ -114,7 +115,7 @@ def _with_text(batch: WriteBatch) -> WriteBatch:
 
 
 def upsert(bench: Bench) -> Iterator[Figure]:
-    """Whole rows replaced by id, batches of 10,000 random ids of ``ROWS``."""
+    """Measure replacing whole rows by id, in batches of 10,000 random ids out of ``ROWS``."""
     shard = bench.big()
     batches = min(_UPSERTS, max(10, ROWS // BATCH_ROWS // 10))
     random = np.random.default_rng(7)

@@ -1,11 +1,11 @@
-"""Clients that go on while nodes of a cluster die and come back: what they read, what they wrote, what failed and why.
+"""Runs clients against a cluster while its nodes die and come back, and records what fails and why.
 
-In: a running cluster; the driver says which node is about to go (:meth:`Traffic.without`). Out: :class:`Tally` for each kind of
-statement. A module of its own because several parts of the cluster benchmark run the same clients.
-
-Three kinds of statement. **Alive**: reads over both protocols that need nothing but the nodes that stay, with answers that
-are known; none may fail. **Gone**: reads that need a shard whose only copy is on the node that went; each must fail with an
-error that names a shard, and soon. **Writes** to primaries that stay: refused while there is no master, never lost.
+The driver announces which node is about to go down (:meth:`Traffic.without`). The result is a :class:`Tally` for each
+kind of statement. Several sections of the cluster benchmark share these clients. There are three kinds of statement:
+- **Alive**: reads over both protocols that need only the surviving nodes and have known answers. None may fail.
+- **Gone**: reads that need a shard whose only copy is on the lost node. Each must fail quickly, with an error that
+  names a shard.
+- **Writes** to surviving primaries. They are refused while there is no master, but never lost.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ HANG_S: Final = 30.0
 
 @dataclass
 class Tally:
-    """One kind of statement."""
+    """The counts, latencies and failure reasons for one kind of statement."""
 
     name: str
     sent: int = 0
@@ -62,7 +62,7 @@ class Tally:
 class _Read:
     text: str
     parameters: tuple[Any, ...]
-    #: None: any answer will do.
+    #: The expected rows, or None if any answer is acceptable.
     expected: list[tuple[Any, ...]] | None
 
 
@@ -73,7 +73,7 @@ class _Table:
 
 
 class Traffic:
-    """Clients in threads; a context manager. Nodes are known by name."""
+    """A context manager that runs clients in threads. Nodes are identified by name."""
 
     def __init__(self, cluster: Cluster, *, with_writes: bool = True) -> None:
         self._cluster = cluster
@@ -88,7 +88,8 @@ class Traffic:
         self._lost: str | None = None
         self._is_over = threading.Event()
         self._lock = threading.Lock()
-        #: Statements each client has begun: all of them moving on means that nobody acts on old news.
+        #: The number of statements that each client has started. Once all have advanced, none still uses an old
+        #: ``_lost``.
         self._begun: list[int] = []
         works: list[Callable[[int, random.Random], None]] = [self._http, self._postgres, self._http, self._dead]
         if with_writes:
@@ -111,7 +112,7 @@ class Traffic:
 
     @contextlib.contextmanager
     def without(self, node: Node) -> Iterator[None]:
-        """Clients ask nothing of this node and, except those who mean to, for nothing that it holds."""
+        """Keep clients away from this node, and from its shards except for the reads that are meant to fail."""
         self._lost = node.name
         seen = list(self._begun)
         while any(now <= before for now, before in zip(self._begun, seen, strict=True)):
@@ -123,7 +124,7 @@ class Traffic:
             self._lost = None
 
     def text(self) -> str:
-        """The tallies, and what has become of the acknowledged rows."""
+        """Return a report with the tallies and the number of acknowledged rows that were lost or duplicated."""
         missing = doubled = 0
         for table in self._written:
             rows = self._all_ids(table.name)
@@ -137,7 +138,7 @@ class Traffic:
 
     @property
     def is_good(self) -> bool:
-        """Whether nothing failed that should not; see :meth:`text` for the rest."""
+        """Return True if no read failed unexpectedly. :meth:`text` reports on the writes."""
         return not self.alive.failed and not self.gone.failed
 
     @property
@@ -222,7 +223,7 @@ class Traffic:
             reason = None if is_named else _reason("HTTP", read, error)
         except (OSError, ValueError) as error:
             reason = _reason("HTTP", read, error)
-        # An answer is right as long as the node has not gone yet, and as soon as it is back.
+        # A successful answer is correct before the node has gone down and after it is back.
         self._note(self.gone, time.monotonic() - started, reason)
 
     def _write(self, _: int, chance: random.Random) -> None:
@@ -250,7 +251,7 @@ class Traffic:
         return chance.choice([node for node in self._cluster.nodes if node.name != lost])
 
     def _read(self, chance: random.Random, lost: str | None) -> _Read:
-        """A read that needs nothing of the lost node."""
+        """Return a random read that does not depend on the lost node."""
         tables = [table for table in self._tables if lost not in table.homes]
         a, b = chance.choice(tables).name, chance.choice(tables).name
         key = chance.randrange(_ROWS)
@@ -275,7 +276,7 @@ class Traffic:
         )
 
 
-#: Of the tables below; whoever runs the clients may be making others.
+#: Counts only the tables created below, because the caller may be creating others.
 _NOT_STARTED: Final = (
     "SELECT count(*) FROM sys.shards WHERE routing_state <> 'STARTED' AND table_name ~ '(pair|one|written)_[0-9]'"
 )
@@ -297,7 +298,7 @@ def _make_tables(cluster: Cluster, prefix: str, *, count: int, shards: int, rows
 
 
 def _wrong(read: _Read, rows: Sequence[tuple[Any, ...]]) -> str | None:
-    """Why the answer is not the known one."""
+    """Return a description of the mismatch, or None if the rows are the expected ones."""
     if read.expected is None or list(rows) == read.expected:
         return None
     return f"WRONG: {read.text}: {list(rows)[:3]}"

@@ -1,6 +1,7 @@
-"""knn_match over a million vectors: recall and rate by the index, beside comparing all.
+"""Measures the recall and rate of knn_match over a million vectors, with the index and with an exact search.
 
-The vectors are made up: 64 numbers that depend on 16 hidden ones and some noise, as embeddings fill few of their dimensions.
+The vectors are synthetic: 64 numbers derived from 16 latent ones plus noise, because real embeddings use few of their
+dimensions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Worker processes that do not outlive the program that made them, however it ends."""
+"""Makes worker processes exit when their parent does, however it ends."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import threading
 
 
 def end_with(process_id: int) -> None:
-    """End this process at once when that one has ended; call it in the worker."""
+    """Exit this process as soon as the given process has ended. Call this in the worker."""
     try:
         descriptor = os.pidfd_open(process_id)
     except ProcessLookupError:

@@ -1,4 +1,4 @@
-"""Settings: precedence, nesting, refusals that name the setting."""
+"""Tests for node settings: precedence, nesting, and errors that name the setting."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_the_command_line_overrides_the_file_and_keys_may_nest_or_dot(tmp_path: 
         ("cluster.no_master_block=reads", "write or all"),
     ],
 )
-def test_a_wrong_setting_is_refused_by_name(override: str, words: str) -> None:
+def test_an_invalid_setting_is_refused_with_its_name_in_the_error(override: str, words: str) -> None:
     with pytest.raises(ConfigError, match=words.replace("[", r"\[").replace("]", r"\]")):
         load_config([override])
 
@@ -73,7 +73,7 @@ def test_settings_without_effect_are_accepted_and_named() -> None:
     assert load_config(["udc.enabled=false"]).without_effect == ("udc.enabled",)
 
 
-def test_the_nodes_to_wait_for_are_read() -> None:
+def test_gateway_recovery_settings_are_parsed() -> None:
     given = ["gateway.expected_data_nodes=3", "gateway.recover_after_nodes=-1", "gateway.recover_after_time=0ms"]
     assert load_config(given).gateway == {
         "expected_data_nodes": 3,
@@ -84,12 +84,12 @@ def test_the_nodes_to_wait_for_are_read() -> None:
         load_config(["gateway.recover_after_time=soon"])
 
 
-def test_timings_of_coordination_are_read_by_cratedbs_names() -> None:
+def test_coordination_timeouts_are_read_under_their_cratedb_names() -> None:
     given = ["cluster.fault_detection.follower_check.timeout=1500ms", "cluster.follower_lag.timeout=2m"]
     assert load_config(given).coordination == {"follower_check_timeout_s": 1.5, "lag_timeout_s": 120.0}
 
 
-#: A value each setting of the guide takes, where ``1`` is none.
+#: A valid value for each setting of the guide that does not accept ``1``.
 _VALUES = {
     "discovery.type": "zen",
     "discovery.seed_providers": "file",
@@ -108,7 +108,7 @@ _VALUES = {
 
 
 def _guide() -> dict[str, str]:
-    """Setting → what the guide says of it."""
+    """Return the effect that the operations guide documents for each setting."""
     text = (Path(__file__).parents[1] / "docs" / "operations" / "clusters.md").read_text()
     section = text.split("## Settings of discovery and coordination")[1].split("\n## ")[0]
     rows = [line.split("|") for line in section.splitlines() if line.startswith("| `")]
@@ -116,7 +116,7 @@ def _guide() -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("name", "effect"), _guide().items(), ids=lambda text: str(text))
-def test_the_guide_says_of_each_setting_what_happens_to_it(name: str, effect: str) -> None:
+def test_the_guide_documents_the_actual_effect_of_each_setting(name: str, effect: str) -> None:
     value = _VALUES.get(name, "5s" if re.search("time|interval|duration|timeout", name) else "1")
     if effect == "refused":
         with pytest.raises(ConfigError, match=re.escape(f"unknown setting [{name}]")):
@@ -129,7 +129,7 @@ def test_the_guide_says_of_each_setting_what_happens_to_it(name: str, effect: st
     assert config != load_config()
 
 
-def test_the_guide_knows_every_setting_of_coordination_and_discovery() -> None:
+def test_the_guide_lists_every_coordination_and_discovery_setting() -> None:
     ours = [*_READERS, *_COORDINATION, *KNOWN_WITHOUT_EFFECT]
     relevant = [name for name in ours if re.match(r"discovery\.(?!.*\.$)|cluster\.(?!.*\.$)", name)]
     aliases = {"discovery.zen.no_master_block", "cluster.max_shards_per_node"}

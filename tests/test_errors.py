@@ -1,4 +1,4 @@
-"""The error taxonomy: no two classes claim one meaning, and every class survives the wire."""
+"""Tests that error classes are unambiguous and survive transport between nodes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_an_error_keeps_its_class_between_nodes(error: type[CrateError]) -> None
 
 
 def test_no_two_classes_share_code_sqlstate_and_label() -> None:
-    """A subclass may refine its parent for code that catches it (StatementTimeout is a JobKilled); nobody else repeats."""
+    """Only a subclass may share them with its parent, which it refines (StatementTimeout is a JobKilled)."""
     seen: dict[tuple[int, str, str], type[CrateError]] = {}
     for cls in CLIENT_ERRORS.values():
         key = (cls.code, cls.sqlstate, cls.label)
@@ -45,7 +45,7 @@ def test_an_unknown_class_becomes_an_internal_error_with_the_same_text() -> None
     assert (received.code, received.message) == (5000, "text")
 
 
-def test_clients_see_the_names_and_codes_they_know() -> None:
+def test_errors_have_the_labels_and_codes_that_clients_expect() -> None:
     for error, code, labelled in (
         (DivisionByZero("/ by zero"), 4000, "SQLParseException[/ by zero]"),
         (NumericOverflow("integer overflow"), 4000, "SQLParseException[integer overflow]"),

@@ -1,4 +1,4 @@
-"""``cratepy.records.dataclass`` makes what the standard one makes."""
+"""Tests that ``cratepy.records.dataclass`` behaves like the standard decorator."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Decorate = Callable[..., Any]
 
 @records.dataclass(frozen=True, slots=True)
 class Point:
-    """At the top of the module, so that it can be pickled."""
+    """Defined at module level so that it can be pickled."""
 
     x: int
     y: int = 0
@@ -97,7 +97,7 @@ def test_equality_hash_and_representation(dataclass: Any) -> None:
     assert repr(one).endswith("Changing(a=...)")
 
 
-def test_frozen_ones_refuse_changes(dataclass: Any) -> None:
+def test_frozen_instances_refuse_changes(dataclass: Any) -> None:
     @dataclass(frozen=True, slots=True)
     class Thing:
         a: int
@@ -110,7 +110,7 @@ def test_frozen_ones_refuse_changes(dataclass: Any) -> None:
     assert thing.a == 1
 
 
-def test_what_a_class_defines_itself_stays_and_what_it_inherits_is_there(dataclass: Any) -> None:
+def test_explicit_methods_are_kept_and_fields_are_inherited(dataclass: Any) -> None:
     @dataclass(frozen=True)
     class Base:
         a: int

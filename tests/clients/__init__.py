@@ -1,1 +1,1 @@
-"""Drivers, ORMs and tools as their users run them."""
+"""Tests that run real drivers, ORMs and tools against a node."""

@@ -1,6 +1,7 @@
-"""Each driver makes a table, reads a value of every type as its language has it, and writes it back as a parameter.
+"""Each driver creates a table, reads a value of every type into its own language, and writes it back as a parameter.
 
-It prints the name of the first column, the SQLSTATE of an unknown table, and that of a statement that it has cancelled.
+It prints the name of the first column, the SQLSTATE for an unknown table, and the SQLSTATE of a statement that it
+cancelled.
 """
 
 import pytest
@@ -18,7 +19,7 @@ COMMANDS = {
 
 
 @pytest.mark.parametrize("driver", COMMANDS)
-def test_a_driver_carries_every_type_hears_errors_and_cancels(node, driver):
+def test_a_driver_round_trips_every_type_reports_errors_and_cancels(node, driver):
     assert output_of([*COMMANDS[driver], driver], node).split() == ["a_boolean", "42P01", "57014"]
     node.sql(f"REFRESH TABLE by_{driver}")
     assert node.sql(f"SELECT * FROM by_{driver}")["rows"] == node.sql("SELECT * FROM every_type")["rows"]

@@ -1,4 +1,4 @@
-"""Compares an answer with what a record expects: numbers by value, rows as a multiset unless the query has an ORDER BY."""
+"""Compares an answer with a record's expectation: numbers by value, and rows as a multiset unless they are ordered."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _INNERMOST = re.compile(r"\([^()]*\)")
 
 @dataclass(frozen=True)
 class Rows:
-    """Values as HTTP gives them, whichever protocol they came over."""
+    """Result rows with values in their HTTP form, whichever protocol returned them."""
 
     rows: list[list[Any]]
 
 
 @dataclass(frozen=True)
 class Failure:
-    """``code`` is CrateDB's (HTTP) or PostgreSQL's SQLSTATE."""
+    """An error reply. ``code`` is CrateDB's error code (HTTP) or PostgreSQL's SQLSTATE."""
 
     message: str
     code: str
@@ -36,7 +36,7 @@ Answer = Rows | Failure
 
 
 def problem(record: Record, answer: Answer) -> str | None:
-    """What is wrong with the answer, in one line; None: nothing."""
+    """Return a one-line description of what is wrong with the answer, or None if it is correct."""
     if "error" in record.expect:
         if isinstance(answer, Rows):
             return f"no error, but {_text(answer.rows)}"
@@ -51,7 +51,7 @@ def problem(record: Record, answer: Answer) -> str | None:
 
 
 def is_ordered(sql: str) -> bool:
-    """Whether the query itself has an ORDER BY, not a part of it in parentheses."""
+    """Return True if the query has an ORDER BY at the top level, outside all parentheses."""
     sql, before = _QUOTED.sub(" ", sql), ""
     while sql != before:
         sql, before = _INNERMOST.sub(" ", sql), sql
@@ -59,7 +59,7 @@ def is_ordered(sql: str) -> bool:
 
 
 def same(got: Any, wanted: Any) -> bool:
-    """Whether two JSON values are the same: whole numbers exactly, others within a billionth."""
+    """Return True if two JSON values are equal: integers exactly, and other numbers within 1e-9."""
     if isinstance(got, bool) or isinstance(wanted, bool):
         return got is wanted
     if isinstance(got, int) and isinstance(wanted, int):
@@ -88,7 +88,7 @@ def _same_rows(got: Sequence[Any], wanted: Sequence[Any]) -> bool:
 
 
 def _codes(wanted: str) -> set[str]:
-    """The code, and the SQLSTATEs that go with it if it is CrateDB's: how PostgreSQL's clients see the same error."""
+    """Return the code and, if it is a CrateDB code, the SQLSTATEs that PostgreSQL clients get for the same error."""
     return {wanted} | {error.sqlstate for error in CLIENT_ERRORS.values() if str(error.code) == wanted}
 
 

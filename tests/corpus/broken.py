@@ -1,6 +1,7 @@
-"""A node with access paths broken on purpose: their rows lack the last. ``python -m tests.corpus.broken REPORT python -m cratepy …``
+"""Starts a node whose access paths deliberately drop their last row.
 
-Its Python executor, which is one of them, is compared with the engine, as on the node of :mod:`tests.corpus.executors`.
+Usage: ``python -m tests.corpus.broken REPORT python -m cratepy …``. The Python executor, which is one of those paths,
+is compared with the engine, as in :mod:`tests.corpus.executors`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from cratepy.model.access_paths import AccessPath
 from cratepy.server.cli import main
 from tests.corpus.executors import BothExecutors
 
-#: Where the rows of a path are made: functions, each with what holds it.
+#: The functions that produce the rows of each path, as (module or class, name).
 PLACES: Final = {
     AccessPath.KEY_READS: ((key_reads.KeyReads, "read_nowait"), (key_reads.KeyReads, "read")),
     AccessPath.FEW_ROWS: ((executor, "_rows_of"),),
@@ -43,6 +44,6 @@ if __name__ == "__main__":
     BothExecutors(Path(sys.argv[1])).begin()
     for place in chain.from_iterable(PLACES.values()):
         _break(*place)
-    # What stands before is how a node is started otherwise.
+    # Drop the arguments before "cratepy", which are the usual command that starts a node.
     sys.argv = sys.argv[sys.argv.index("cratepy") :]
     sys.exit(main())

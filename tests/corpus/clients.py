@@ -1,4 +1,4 @@
-"""Asks a node over HTTP or over PostgreSQL's protocol, and gives both answers in one form."""
+"""Sends statements to a node over HTTP or the PostgreSQL protocol, and returns the answers in one common form."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from psycopg import pq
 from demo.processes import Node
 from tests.corpus.answers import Answer, Failure, Rows
 
-#: Statements a client keeps: the records are many.
+#: The number of prepared statements that a client keeps. The corpus has too many to keep them all.
 _PREPARED_MAX = 50
 
 
@@ -25,19 +25,21 @@ class Client(Protocol):
     def ask(self, sql: str, args: Sequence[Any] = ()) -> Answer: ...
 
     def write(self, sql: str, rows: Sequence[Sequence[Any]]) -> Answer:
-        """Execute the statement for each row of arguments; the first failure, or no rows."""
+        """Execute the statement once per row of arguments. Return the first failure, or an empty result."""
         ...
 
     def close(self) -> None: ...
 
 
 def connect(node: Node, protocol: str) -> Client:
-    """A client of the protocol: ``http``, or PostgreSQL's ``simple``, ``extended`` (each statement parsed anew) or ``prepared``."""
+    """Connect with a protocol: ``http``, or PostgreSQL's ``simple``, ``extended`` (parsed each time)
+    or ``prepared``.
+    """
     return HttpClient(node) if protocol == "http" else PostgresClient(node, protocol)
 
 
 class HttpClient:
-    """Every request on one connection, which is one session."""
+    """An HTTP client that sends every request on one connection, and so in one session."""
 
     def __init__(self, node: Node) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=120)
@@ -66,7 +68,10 @@ class HttpClient:
 
 
 class PostgresClient:
-    """``prepared`` sends a statement's text once, then only Bind, Describe, Execute and Sync. Arguments need the extended protocol."""
+    """A PostgreSQL protocol client. Statements with arguments always use the extended protocol.
+
+    In ``prepared`` mode it sends a statement's text once, and then only Bind, Describe, Execute and Sync.
+    """
 
     def __init__(self, node: Node, protocol: str) -> None:
         self._protocol = protocol
@@ -122,11 +127,11 @@ class PostgresClient:
         self._connection.finish()
 
 
-# --- PostgreSQL's texts ------------------------------------------------------------------------------------------------
+# --- PostgreSQL's text formats ----------------------------------------------------------------------------------------
 
 
 def _argument(value: Any) -> bytes | None:
-    """A JSON value as the text of a parameter whose type the server infers."""
+    """Encode a JSON value as the text of a parameter whose type the server infers."""
     if value is None:
         return None
     if isinstance(value, list):
@@ -165,7 +170,7 @@ _DAYS_OF_400_YEARS = 146_097
 
 
 def _timestamp(text: str) -> Any:
-    """Milliseconds since 1970, for any year."""
+    """Parse a timestamp of any year to milliseconds since 1970."""
     match = _TIMESTAMP.fullmatch(text)
     assert match is not None, text
     year = 1 - int(match[1]) if match[8] else int(match[1])
@@ -176,7 +181,7 @@ def _timestamp(text: str) -> Any:
 
 
 def _time(text: str) -> Any:
-    """``13:00:00.5+01`` as HTTP gives it: microseconds of the day and seconds of the zone."""
+    """Parse ``13:00:00.5+01`` to its HTTP form: microseconds of the day, and the zone offset in seconds."""
     match = re.fullmatch(r"(\d\d):(\d\d):(\d\d)(?:\.(\d+))?([+-])(\d\d)(?::(\d\d))?(?::(\d\d))?", text)
     assert match is not None, text
     seconds = (int(match[1]) * 60 + int(match[2])) * 60 + int(match[3])
@@ -197,7 +202,7 @@ def _array_of(read: Callable[[str], Any]) -> Callable[[str], Any]:
     return read_array
 
 
-#: OID of a type → (OID of its array, how to read a value as HTTP gives it). Other types are the same text in both protocols.
+#: For each type OID: the OID of its array, and a parser to the HTTP form. Other types are the same in both protocols.
 _TYPES: dict[int, tuple[int, Callable[[str], Any]]] = {
     16: (1000, lambda text: text == "t"),
     18: (1002, int),  # "char": CrateDB's byte

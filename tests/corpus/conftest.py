@@ -1,4 +1,4 @@
-"""Two clusters for all records, of one node and of three, and a few threads that run the records ahead of their tests.
+"""Provides a one-node and a three-node cluster, and threads that run the records ahead of their tests.
 
 The single node computes everything twice, in Python and in the engine: see :mod:`tests.corpus.executors`.
 """
@@ -20,7 +20,7 @@ from tests.corpus.records import Record
 from tests.corpus.running import Group, Problems, Sessions, groups, run_group, schema_of
 from tests.corpus.ways import NODES, EveryWay, SomeWays
 
-#: Setups that run at the same time: while one waits for a disk, others compute.
+#: The number of setups that run concurrently. While one waits for the disk, others compute.
 THREADS = 4
 
 
@@ -30,13 +30,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture(scope="session")
 def executors_report(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Where the single node notes which answers of its executors differ."""
+    """Return the file in which the single node records differences between its two executors."""
     return tmp_path_factory.mktemp("executors") / "differences.jsonl"
 
 
 @pytest.fixture(scope="session")
 def corpus_clusters(tmp_path_factory: pytest.TempPathFactory, executors_report: Path) -> Iterator[dict[int, Cluster]]:
-    """By their number of nodes."""
+    """Yield the running clusters, keyed by their number of nodes."""
     clusters = {nodes: Cluster(tmp_path_factory.mktemp("corpus"), size=nodes) for nodes in NODES}
     clusters[1].nodes[0].prefix = (sys.executable, "-m", "tests.corpus.executors", str(executors_report))
     with ExitStack() as stack:
@@ -49,7 +49,7 @@ def corpus_clusters(tmp_path_factory: pytest.TempPathFactory, executors_report: 
 def outcomes(
     request: pytest.FixtureRequest, corpus_clusters: dict[int, Cluster], executors_report: Path
 ) -> Iterator[dict[str, Future[Problems]]]:
-    """What went wrong with the records that have a test in this session: by a record's id, what is known of its group."""
+    """Run the records selected in this session, and yield a future of each one's group results, by record id."""
     calls = [getattr(item, "callspec", None) for item in request.session.items]
     found = [call.params["record"] for call in calls if call is not None and "record" in call.params]
     ways = EveryWay() if request.config.getoption("--every-way", default=False) else SomeWays()
@@ -65,7 +65,7 @@ def outcomes(
             free.put(sessions)
         for sql, difference in differences(executors_report, schema_of(group)):
             own = [one.record.id for one in group.records if one.record.sql == sql]
-            for name in own or problems:  # what a setup sends is everybody's
+            for name in own or problems:  # a difference in the setup counts against every record
                 problems[name].append(f"{sql}: {difference}")
         return problems
 

@@ -1,7 +1,8 @@
-"""A node that computes everything twice, in Python and in the engine. ``python -m tests.corpus.executors REPORT python -m cratepy …``
+"""Starts a node that computes everything twice, in Python and in the engine.
 
-The product computes few rows in Python and many in the engine: operators, rows of constants, and the expressions of writes. This node answers as the product
-does, and has the engine compute the same; each statement for which values, types, order or errors differ is a line of the report.
+Usage: ``python -m tests.corpus.executors REPORT python -m cratepy …``. cratepy evaluates operators, constant rows and
+write expressions in Python for few rows, and in the engine for many. This node answers as usual, but also has the
+engine compute the same result. Each statement whose values, types, order or errors differ becomes a line of the report.
 """
 
 from __future__ import annotations
@@ -30,16 +31,16 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item, OutputColumn, Relation, output_columns
 from cratepy.server.cli import main
 
-#: Values computed in Python at most: more than the product does, so that queries of many rows are computed twice, too.
+#: The limit of values computed in Python. It is higher than usual, so that larger queries are computed twice too.
 VALUES_MAX: Final = 50_000
-#: Rows of a write from which on the engine computes its expressions.
+#: The number of rows at which the engine takes over the expressions of a write.
 ENGINE_ROWS: Final = 300
 
 Outcome = Rows | CrateError
 
 
 class BothExecutors:
-    """Functions that stand in for the product's. On any thread."""
+    """Replacements for cratepy's functions that compare both executors. They may be called on any thread."""
 
     def __init__(self, report: Path) -> None:
         self._report = report.open("a", encoding="utf-8", buffering=1)
@@ -50,7 +51,7 @@ class BothExecutors:
         self._evaluate = Engine.evaluate
 
     def begin(self) -> None:
-        """Put them where the product calls its own."""
+        """Patch the replacements into the modules that call the original functions."""
         for holder, name in (
             (running, "few_rows"),
             (key_reads, "few_rows"),
@@ -80,7 +81,7 @@ class BothExecutors:
     def evaluate(
         self, engine: Engine, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext
     ) -> pa.RecordBatch:
-        """The same rows over and over are so many that the engine computes them."""
+        """Evaluate the items, and compare with the same rows repeated until there are enough for the engine."""
         columns = [OutputColumn(item.id, item.name, item.expression.type) for item in items]
 
         def rows(given: pa.RecordBatch) -> Rows:
@@ -117,12 +118,12 @@ def _outcome(compute: Callable[[], Rows | None]) -> Outcome | None:
 
 
 def _shown(outcome: Outcome | None) -> str:
-    """With the types of all values."""
+    """Format an outcome so that the types of its values are visible."""
     return repr(outcome)
 
 
 def differences(report: Path, schema: str) -> Iterator[tuple[str, str]]:
-    """Statements that this schema's records have sent, and how their answers differ."""
+    """Yield each statement of this schema whose executors disagreed, with the difference."""
     for text in report.read_text(encoding="utf-8").splitlines():
         line = json.loads(text)
         if schema in line["schemas"]:
@@ -131,6 +132,6 @@ def differences(report: Path, schema: str) -> Iterator[tuple[str, str]]:
 
 if __name__ == "__main__":
     BothExecutors(Path(sys.argv[1])).begin()
-    # What stands before is how a node is started otherwise.
+    # Drop the arguments before "cratepy", which are the usual command that starts a node.
     sys.argv = sys.argv[sys.argv.index("cratepy") :]
     sys.exit(main())

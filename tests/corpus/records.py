@@ -1,4 +1,4 @@
-"""Reads the corpus: files of records, each a statement with its right answer (README.md beside this file)."""
+"""Reads the corpus: files of records, each a statement with its expected answer. See README.md in this folder."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _KEYS = {"id", "setup", "sql", "args", "expect", "fails"}
 
 
 class InvalidRecord(Exception):
-    """A line that is no record; the message names file, line and what is wrong."""
+    """A line is not a valid record. The message names the file, the line and the problem."""
 
 
 @dataclass(frozen=True)
@@ -25,12 +25,12 @@ class Record:
     args: tuple[Any, ...]
     #: ``{"rows": [...]}`` or ``{"error": "..."}``.
     expect: dict[str, Any]
-    #: Why the record fails today; None: it does not.
+    #: Why the record is expected to fail, or None if it should pass.
     fails: str | None = None
 
 
 def read_all(folder: Path = FOLDER) -> list[Record]:
-    """Every record of the folder, file by file. Raises InvalidRecord."""
+    """Return every record in the folder, file by file. Raise InvalidRecord for a malformed one."""
     places: dict[str, str] = {}
     records = []
     for path in sorted(folder.glob("*.jsonl")):

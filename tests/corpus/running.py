@@ -1,4 +1,4 @@
-"""Runs records: a setup in a schema of its own, then its statements in several ways, each of which has to give the right answer."""
+"""Runs corpus records: creates a setup in its own schema, then checks its statements in several configurations."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from tests.corpus.ways import Ask, Place, Ways
 
 _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNORECASE)
 _WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table)\b", re.IGNORECASE)
-#: What is a session's own: it is sent to every session that asks, and nobody uses that session again.
+#: Statements that change session state. They are replayed on each session that is used, which is then discarded.
 _OF_SESSION = re.compile(
     r"\s*(set\s+(?!global)|reset\s+(?!global)|begin|start|commit|end|rollback|declare|fetch|move|close|prepare|deallocate|discard)\b",
     re.IGNORECASE,
 )
 _ANALYZER = re.compile(r"\s*create\s+analyzer\s+(\S+)", re.IGNORECASE)
 
-#: Queries over one setup that are run one after the other; other groups run beside them.
+#: The maximum number of queries in one group. They run sequentially, while other groups run concurrently.
 _GROUP_MAX = 20
 
 #: What went wrong with each record, by its id.
@@ -35,7 +35,7 @@ Problems = dict[str, list[str]]
 
 @dataclass(frozen=True)
 class Numbered:
-    """A record and its place in the corpus."""
+    """A record and its index in the corpus."""
 
     number: int
     record: Record
@@ -43,9 +43,9 @@ class Numbered:
 
 @dataclass(frozen=True)
 class Group:
-    """Queries over the same setup, which is made once for all of them, or one statement that changes something.
+    """Either queries that share a setup, which is created once, or a single statement that changes something.
 
-    ``number`` counts the groups of each kind. It and the records' numbers choose their ways.
+    ``number`` counts the groups of each kind. Together with the records' numbers, it selects their configurations.
     """
 
     number: int
@@ -54,7 +54,7 @@ class Group:
 
 
 def groups(records: Iterable[Record]) -> list[Group]:
-    """The records by their setups, at most so many in one group that others run beside them."""
+    """Group the records by setup, limiting the size of each group so that groups can run concurrently."""
     found: dict[object, list[Numbered]] = {}
     same: Counter[tuple[str, ...]] = Counter()
     for number, record in enumerate(records):
@@ -77,12 +77,12 @@ def changes_something(record: Record) -> bool:
 
 
 def schema_of(group: Group) -> str:
-    """Where its tables are made."""
+    """Return the name of the schema in which the group's tables are created."""
     return "corpus_" + group.records[0].record.id.replace("-", "_")
 
 
 class Sessions:
-    """Clients of a cluster's nodes, kept for the next record. Used by one thread."""
+    """A pool of clients for a cluster's nodes, reused across records. Only one thread may use it."""
 
     def __init__(self, nodes: Sequence[Node]) -> None:
         self._nodes = nodes
@@ -91,7 +91,10 @@ class Sessions:
 
     @contextmanager
     def client(self, place: int, ask: Ask, schema: str, *, is_used_up: bool = False) -> Iterator[Client]:
-        """A session of this node with this search path; ``is_used_up``: nobody gets it after this."""
+        """Yield a session on the node with this index, set to the schema.
+
+        With ``is_used_up`` it is closed afterwards.
+        """
         key = (place % len(self._nodes), ask)
         client = None if is_used_up else self._clients.pop(key, None)
         if client is None:
@@ -124,7 +127,7 @@ class SetupFailed(Exception):
 
 
 def run_group(group: Group, ways: Ways, sessions: Mapping[int, Sessions]) -> Problems:
-    """What went wrong with each record; nothing if every answer is right. ``sessions`` by the size of the cluster."""
+    """Run a group, and return the problems of each record. ``sessions`` is keyed by cluster size."""
     problems: Problems = {numbered.record.id: [] for numbered in group.records}
     for place in ways.places(group.number):
         run = _Run(place, sessions[place.nodes], group.records, problems, schema_of(group))
@@ -137,7 +140,7 @@ def run_group(group: Group, ways: Ways, sessions: Mapping[int, Sessions]) -> Pro
 
 
 class _Run:
-    """One setup after the other at one place."""
+    """Runs a group's setup and records in one deployment."""
 
     def __init__(
         self, place: Place, sessions: Sessions, group: Sequence[Numbered], problems: Problems, schema: str
@@ -153,7 +156,7 @@ class _Run:
         self._is_used_up = bool(self._own) or _OF_SESSION.match(first.sql) is not None
 
     def ask_each(self, asks: Callable[[int], Iterable[Ask]]) -> None:
-        """Make the setup, ask for every record, before the refresh too if it reads by key, and drop everything."""
+        """Create the setup, check every record, and drop everything. Key lookups are checked before the refresh too."""
         with self._sessions.client(0, self._place.writer.ask, self._schema, is_used_up=bool(self._own)) as writer:
             try:
                 self._set_up(writer)
@@ -180,7 +183,7 @@ class _Run:
                     self._problems[record.id].append(f"[{self._place}] {ask}{note}: {wrong}")
 
     def _set_up(self, writer: Client) -> None:
-        """Every statement sees what the ones before have written; the last one's rows are not refreshed."""
+        """Run the setup, refreshing between statements so that each sees earlier writes. The last is not refreshed."""
         is_dynamic = "dynamic" in " ".join(self._setup).lower()
         has_written = False
         for sql in self._setup:
@@ -204,7 +207,7 @@ class _Run:
 
 
 def _reads_by_key(client: Client, record: Record) -> bool:
-    """Whether the statement sees rows that were not refreshed."""
+    """Return True if the statement is planned as a primary key lookup, which sees unrefreshed rows."""
     if "primary key" not in " ".join(record.setup).lower() or not re.match(r"\s*select\b", record.sql, re.IGNORECASE):
         return False
     answer = client.ask(f"EXPLAIN {record.sql}", record.args)

@@ -1,4 +1,4 @@
-"""Writes the statements of a setup in other forms that mean the same: other numbers of shards, rows one by one, rows as parameters."""
+"""Rewrites setup statements into equivalent forms: other shard counts, one row at a time, or rows as parameters."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from cratepy.sql.parse.literal_rows import scan_insert
 _TABLE = re.compile(r"\s*create\s+table\s+(?:if\s+not\s+exists\s+)?[\w.\"]+\s*(?=\()", re.IGNORECASE)
 _VALUES = re.compile(r"\bvalues\s*(?=\()", re.IGNORECASE)
 _TOKEN = re.compile(r"'(?:[^']|'')*'|\"(?:[^\"]|\"\")*\"|.", re.DOTALL)
-#: From this length on a VALUES list of literals is read without a syntax tree.
+#: A VALUES list of literals of at least this length is read without building a syntax tree.
 _LONG = 400
 
 
 @dataclass(frozen=True)
 class Statement:
-    """``rows`` are the values of each execution; none: it has no parameters."""
+    """A statement with the parameter values for each execution. ``rows`` is empty if it has no parameters."""
 
     sql: str
     rows: tuple[tuple[Any, ...], ...] = ()
 
 
 def in_shards(sql: str, shards: int) -> str:
-    """CREATE TABLE with so many shards, unless it says how many itself."""
+    """Add a shard count to a CREATE TABLE that does not specify one. Return other statements unchanged."""
     head = _TABLE.match(sql)
     if head is None or re.search(r"\bclustered\b", sql, re.IGNORECASE):
         return sql
@@ -43,10 +43,11 @@ def in_shards(sql: str, shards: int) -> str:
 
 
 def written(sql: str, form: str, *, is_dynamic: bool) -> Iterator[Statement]:
-    """An INSERT of literals in the form wanted; everything else as it is.
+    """Yield an INSERT of literals in the requested form, and any other statement unchanged.
 
-    ``long``: with blanks, so that it is read as long statements are. ``rows``: one execution a row. ``bulk``: one for all rows.
-    ``is_dynamic``: the literals may tell the types of new columns, which parameters would not.
+    ``long`` pads it with spaces so that it takes the fast path for long statements. ``rows`` executes it once per row,
+    and ``bulk`` once for all rows. ``is_dynamic`` keeps the literals, because unlike parameters they can determine the
+    types of new columns.
     """
     start = _VALUES.search(sql)
     padded = "" if start is None else sql[: start.end()] + " " * _LONG + sql[start.end() :]

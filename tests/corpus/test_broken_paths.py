@@ -1,4 +1,4 @@
-"""The corpus finds an access path that gives wrong rows, and no fault once that path is closed; and executors that differ."""
+"""Tests that the corpus detects a broken access path and differing executors, and passes once the path is closed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.corpus.records import read_all
 from tests.corpus.running import Sessions, groups, run_group, schema_of
 from tests.corpus.ways import WRITERS, Ask, Place
 
-#: Records that take the path.
+#: For each path, a record that uses it.
 TAKEN_BY = {
     AccessPath.KEY_READS: "keys-of-a-list-in-the-order-asked-for",
     AccessPath.FEW_ROWS: "filter-by-a-part",
@@ -25,7 +25,7 @@ TAKEN_BY = {
 
 
 class Without:
-    """One way: on one node, without these paths. The setup is written without any."""
+    """A single configuration: one node with these paths closed. The setup is written with all paths closed."""
 
     def __init__(self, *closed: AccessPath) -> None:
         self._closed = closed
@@ -38,7 +38,7 @@ class Without:
 
 
 @pytest.mark.processes
-def test_a_path_broken_on_purpose_is_found(tmp_path: Path) -> None:
+def test_a_deliberately_broken_path_is_detected(tmp_path: Path) -> None:
     records = {record.id: record for record in read_all()}
     cluster = Cluster(tmp_path, size=1)
     report = tmp_path / "differences.jsonl"

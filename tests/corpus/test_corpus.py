@@ -1,4 +1,4 @@
-"""Every record of the corpus has its right answer, in whichever way it is come to."""
+"""Tests that every record of the corpus gives its expected answer in each configuration."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.corpus.running import Problems
 @pytest.mark.processes
 @pytest.mark.parametrize("record", read_all(), ids=lambda record: record.id)
 def test_record(record: Record, outcomes: dict[str, Future[Problems]]) -> None:
-    """A record marked as failing has to fail: when it is mended, the mark goes."""
+    """A record that is marked as failing must fail, so that the mark is removed when it is fixed."""
     problems = outcomes[record.id].result()[record.id]
     if record.fails is not None:
         assert problems, "the record passes: take its mark away"

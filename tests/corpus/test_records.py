@@ -1,4 +1,4 @@
-"""The files of the corpus are well made, and what is not is named by file and line."""
+"""Tests that the corpus files are valid, and that an invalid record is reported by file and line."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def _write(folder: Path, *records: object) -> Path:
     return folder
 
 
-def test_every_record_is_valid_and_has_an_id_of_its_own() -> None:
+def test_every_record_is_valid_and_has_a_unique_id() -> None:
     assert read_all()
 
 
@@ -34,12 +34,14 @@ def test_every_record_is_valid_and_has_an_id_of_its_own() -> None:
         ({"expect": {"error": ""}}, "error is"),
     ],
 )
-def test_what_is_no_record_is_named_by_its_place(tmp_path: Path, change: dict[str, object], claim: str) -> None:
+def test_an_invalid_record_is_reported_with_its_file_and_line(
+    tmp_path: Path, change: dict[str, object], claim: str
+) -> None:
     with pytest.raises(InvalidRecord, match=rf"some\.jsonl:2: .*{claim}"):
         read_all(_write(tmp_path, GOOD, GOOD | {"id": "another"} | change))
 
 
-def test_an_id_is_taken_once(tmp_path: Path) -> None:
+def test_a_duplicate_id_is_refused(tmp_path: Path) -> None:
     with pytest.raises(InvalidRecord, match=r"some\.jsonl:2: the id one-row is taken by some\.jsonl:1"):
         read_all(_write(tmp_path, GOOD, GOOD))
 
@@ -55,7 +57,7 @@ def test_rows_are_a_multiset_unless_the_query_itself_orders_them() -> None:
     assert not is_ordered("SELECT array_agg(a ORDER BY (a)), ' order by ' FROM (SELECT a FROM t ORDER BY a) x")
 
 
-def test_numbers_are_compared_by_value_and_booleans_are_none() -> None:
+def test_numbers_are_compared_by_value_and_booleans_are_not_numbers() -> None:
     assert same(Decimal("1.0"), 1)
     assert same([Decimal("0.3000000000000000444")], [Decimal("0.3")])
     assert not same(Decimal("0.300001"), Decimal("0.3"))
@@ -63,7 +65,7 @@ def test_numbers_are_compared_by_value_and_booleans_are_none() -> None:
     assert not same(1, True)
 
 
-def test_an_error_is_known_by_part_of_its_message_its_code_or_its_sqlstate() -> None:
+def test_an_error_matches_by_message_substring_code_or_sqlstate() -> None:
     def told(wanted: str, answer: Failure) -> str | None:
         return problem(Record("x", (), "SELECT x", (), {"error": wanted}), answer)
 

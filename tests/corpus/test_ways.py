@@ -1,4 +1,4 @@
-"""The few ways of ``make test`` meet every pair of choices, over the records there are."""
+"""Tests that the configurations of ``make test`` cover every pair of choices across the existing records."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.corpus.ways import NODES, PROTOCOLS, READ_STEPS, SHARDS, WRITE_STEPS,
 
 
 def _choices(*, of_changes: bool) -> Iterator[tuple[tuple[str, object], ...]]:
-    """What each statement of this kind is run with."""
+    """Yield the choices that each query, or each write, is run with."""
     ways = SomeWays()
     for group in groups(read_all()):
         if group.changes is of_changes:
@@ -37,17 +37,17 @@ def _pairs(steps: tuple[object, ...]) -> set[tuple[tuple[str, object], ...]]:
     }
 
 
-def test_queries_meet_every_pair_of_choices() -> None:
+def test_queries_cover_every_pair_of_choices() -> None:
     met = {pair for choices in _choices(of_changes=False) for pair in combinations(choices, 2)}
     assert met == _pairs(READ_STEPS)
 
 
-def test_changes_meet_every_pair_of_choices() -> None:
+def test_writes_cover_every_pair_of_choices() -> None:
     met = {pair for choices in _choices(of_changes=True) for pair in combinations(choices, 2)}
     assert met == _pairs(WRITE_STEPS)
 
 
-def test_every_query_is_asked_for_with_everything_open_and_with_everything_closed() -> None:
+def test_every_query_runs_with_all_paths_open_and_with_all_paths_closed() -> None:
     ways = SomeWays()
     for number in range(12):
         steps = {ask.closed for place in ways.places(number) for ask in ways.reads(number, place)}
@@ -55,7 +55,7 @@ def test_every_query_is_asked_for_with_everything_open_and_with_everything_close
         assert len(steps) == 4
 
 
-def test_every_way_meets_each_step_with_each_protocol_on_all_nodes_and_shards() -> None:
+def test_the_full_run_covers_each_step_with_each_protocol_on_all_node_and_shard_counts() -> None:
     ways = EveryWay()
     met = [(ask.protocol, ask.closed) for place in ways.places(0) for ask in ways.reads(0, place)]
     closed = {*READ_STEPS, *((path,) for path in AccessPath)}
@@ -63,7 +63,7 @@ def test_every_way_meets_each_step_with_each_protocol_on_all_nodes_and_shards() 
     assert {(place.nodes, place.shards) for place in ways.places(0)} == set(product(NODES, SHARDS))
 
 
-def test_queries_over_one_setup_share_it_and_changes_are_alone() -> None:
+def test_queries_share_their_setup_and_writes_run_alone() -> None:
     def record(name: str, sql: str, *setup: str) -> Record:
         return Record(name, setup, sql, (), {"rows": []})
 

@@ -1,8 +1,8 @@
-"""The ways to run the corpus: on how many nodes and shards, how rows are written, how it is asked for, which access paths are closed.
+"""Defines the configurations of the corpus: node and shard counts, write form, protocol and closed access paths.
 
-``make test`` makes each setup at two places and asks for each record twice in each, by choices that go around with its number, so
-that the records together meet every pair of choices (``test_ways.py``); ``make corpus`` runs every record in all
-combinations of nodes, shards and closed paths.
+``make test`` creates each setup in two deployments and runs each record twice in each. The choices rotate with the
+record's number, so that the records together cover every pair of choices (``test_ways.py``). ``make corpus`` runs every
+record in all combinations of nodes, shards and closed paths.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ PROTOCOLS: Final = ("http", "simple", "extended", "prepared")
 Closed = tuple[AccessPath, ...]
 _ALL: Final = tuple(AccessPath)
 
-#: Of a query: each step closes what the ones before have taken, so that the next path is taken by whatever may take it.
+#: The closed paths for queries. Each step closes the paths that earlier steps used, so that the next one is exercised.
 READ_STEPS: Final[tuple[Closed, ...]] = (
     (),
     (AccessPath.EVENT_LOOP,),
@@ -44,13 +44,13 @@ READ_STEPS: Final[tuple[Closed, ...]] = (
     ),
     _ALL,
 )
-#: Of a statement that changes something.
+#: The closed paths for statements that change something.
 WRITE_STEPS: Final[tuple[Closed, ...]] = ((), (AccessPath.EVENT_LOOP,), _ALL)
 
 
 @dataclass(frozen=True)
 class Ask:
-    """How a statement reaches the node, and what its session does without."""
+    """The protocol of a session and the access paths that are closed in it."""
 
     protocol: str
     closed: Closed = ()
@@ -79,7 +79,7 @@ WRITERS: Final = (
 
 @dataclass(frozen=True)
 class Place:
-    """Where a setup is made, and how."""
+    """The node count, shard count and writer with which a setup is created."""
 
     nodes: int
     shards: int
@@ -90,16 +90,16 @@ class Place:
 
 
 class SomeWays:
-    """A covering part: two places for each setup, and of each query four steps, the first and the last among them."""
+    """A covering subset: two deployments per setup, and four steps per query, including the first and the last."""
 
     def places(self, number: int) -> Iterator[Place]:
-        """On one node, and on three with the other number of shards. ``number``: which group of its kind it is."""
+        """Yield a one-node and a three-node deployment with different shard counts, for the group with this number."""
         for turn, nodes in enumerate(NODES):
             writer = WRITERS[(number // 2 + 3 * turn) % len(WRITERS)]
             yield Place(nodes, SHARDS[(number + turn) % 2], writer)
 
     def reads(self, number: int, place: Place) -> Iterator[Ask]:
-        """How to ask for a query. ``number``: which record it is."""
+        """Yield the session options for the query with this record number."""
         turn = NODES.index(place.nodes)
         outer, inner = (READ_STEPS[0], READ_STEPS[-1]), READ_STEPS[1:-1]
         protocol = number // len(inner) + 2 * turn
@@ -107,15 +107,15 @@ class SomeWays:
         yield Ask(PROTOCOLS[(protocol + 1) % len(PROTOCOLS)], inner[(number + 2 * turn) % len(inner)])
 
     def writes(self, number: int, place: Place) -> Iterator[Ask]:
-        """How to send what changes something: each needs a setup of its own. ``number``: which of these it is."""
+        """Yield the session options for the write with this group number. Each needs a fresh setup."""
         turn = number + NODES.index(place.nodes)
         yield Ask(PROTOCOLS[number % len(PROTOCOLS)], WRITE_STEPS[turn % len(WRITE_STEPS)])
 
 
 class EveryWay:
-    """All combinations of nodes, shards and closed paths, each path closed alone among them.
+    """All combinations of nodes, shards and closed paths, including each path closed on its own.
 
-    There are as many places as protocols, so that every step of closed paths is met by each protocol; writers go around.
+    There are as many deployments as protocols, so each protocol runs every step of closed paths. The writers rotate.
     """
 
     def places(self, number: int) -> Iterator[Place]:

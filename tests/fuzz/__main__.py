@@ -41,7 +41,7 @@ def main() -> int:
     parser.add_argument("--ours", metavar="DSN", help="a node that runs already; implies one worker")
     options = parser.parse_args()
     options.workers = 1 if options.ours else max(1, min(options.workers, options.queries // SEEDS_PER_TABLES))
-    # As Ctrl-C: the servers are stopped on the way out.
+    # Treat SIGTERM like Ctrl-C, so that the servers are stopped on exit.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
     started, total = time.monotonic(), Report()
     with postgres_dsn() as postgres, contextlib.ExitStack() as stack:
@@ -60,7 +60,7 @@ def main() -> int:
 
 @contextlib.contextmanager
 def _start_worker(number: int, options: argparse.Namespace, postgres: str | None) -> Iterator[Connection]:
-    """Yields the pipe on which the worker sends its report."""
+    """Start a worker process, and yield the pipe on which it sends its report."""
     receiving, sending = multiprocessing.Pipe(duplex=False)
     process = multiprocessing.get_context("fork").Process(target=_work, args=(number, options, postgres, sending))
     process.start()
@@ -73,7 +73,7 @@ def _start_worker(number: int, options: argparse.Namespace, postgres: str | None
 
 
 def _work(number: int, options: argparse.Namespace, postgres: str | None, pipe: Connection) -> None:
-    """Checks the worker's share of the seeds. Seeds that use the same tables go to the same worker."""
+    """Check this worker's seeds. Seeds that use the same tables go to the same worker."""
     seeds = range(options.seed, options.seed + options.queries)
     own = (seed for seed in seeds if seed // SEEDS_PER_TABLES % options.workers == number)
     started, failures = time.monotonic(), []
@@ -90,7 +90,7 @@ def _work(number: int, options: argparse.Namespace, postgres: str | None, pipe: 
 
 
 def _print_failures(failures: list[Failure], options: argparse.Namespace) -> None:
-    """Prints the shortest statement of each kind, and the seeds of the others."""
+    """Print the shortest statement of each kind of failure, and the seeds of the others."""
     kinds: dict[str, list[Failure]] = {}
     for failure in sorted(failures, key=lambda failure: len(failure.statement)):
         kinds.setdefault(failure.kind, []).append(failure)

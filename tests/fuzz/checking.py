@@ -1,4 +1,4 @@
-"""One statement, asked in several ways: what differs, and the smallest statement and tables that still differ."""
+"""Runs a random statement on several databases, compares the answers, and shrinks any failure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.fuzz.queries import SORTED, Queries
 from tests.fuzz.rewriting import AS_IT_IS, forms
 from tests.fuzz.tables import NAMES, random_rows
 
-#: Statements over the same tables: making them costs as much as some queries.
+#: The number of statements that share one set of tables. Filling the tables costs as much as several queries.
 SEEDS_PER_TABLES = 200
 #: "expressions" is the grammar of ``queries``, "nested" that of ``nesting``; "both" alternates between them.
 GRAMMARS = ("both", "nested", "expressions")
@@ -26,7 +26,7 @@ _SMALLER_TRIES_MAX = 400
 _WRITE_SHARE = 0.04
 _ERROR = " fails: "
 _WRITE = re.compile(r"\b(INSERT|UPDATE|DELETE) ")
-#: Wrong answers are taken to be of one kind if their smallest statements have the same of these words.
+#: Wrong answers count as one kind of failure if their shrunk statements contain the same keywords from this list.
 _FEATURES = re.compile(
     r"\b(?:INSERT|UPDATE|DELETE|WITH|DISTINCT|GROUP BY|JOIN|UNION|INTERSECT|EXCEPT|OVER|RANGE|GROUPS|LIMIT|OFFSET|dbl)\b"
 )
@@ -34,16 +34,16 @@ _FEATURES = re.compile(
 
 @dataclass(frozen=True)
 class Comparison:
-    """Two ways to ask the same; a form is a text with the query's place in it."""
+    """Two databases that must give the same answer. ``form`` is a template that wraps the query for ``other``."""
 
     database: Database
     other: Database
     form: str = AS_IT_IS
 
     def difference(self, text: str, counts: Counter[str] | None = None) -> str | None:
-        """What is wrong, or None; also if the reference refuses the statement, which then means nothing.
+        """Return the difference between the two answers, or None if they agree or the reference refuses the statement.
 
-        The outcome is added to ``counts``, so that a run can tell how many statements were really compared.
+        The outcome is added to ``counts``, so that a run can report how many statements were really compared.
         """
         statement, counts = plain(text), Counter() if counts is None else counts
         try:
@@ -65,7 +65,7 @@ class Comparison:
 
 
 def answer(database: Database, statement: str) -> Rows:
-    """The rows of a query, or what a write makes of the table it writes to."""
+    """Return the rows of a query, or the contents of the target table after a write."""
     if not _WRITE.search(statement):
         return database.read(statement)
     database.do("DELETE FROM written")
@@ -86,7 +86,7 @@ class Failure:
 
     @property
     def kind(self) -> str:
-        """A short text that is the same for failures that probably have one cause."""
+        """Return a short label that is the same for failures that probably have the same cause."""
         if _ERROR in self.difference:
             return "error: " + re.sub(r"\d+", "N", self.difference.partition(_ERROR)[2].replace("\n", " "))[:120]
         if not self.is_shrunk:
@@ -100,7 +100,9 @@ class Failure:
 
 
 class Checker:
-    """``ours`` differ in how the tables are stored and read; ``postgres`` is the reference if it is there."""
+    """Checks random statements. The databases in ``ours`` differ in storage; ``postgres`` is the
+    reference if present.
+    """
 
     def __init__(self, ours: Sequence[Database], postgres: Database | None) -> None:
         self.ours = ours
@@ -112,7 +114,7 @@ class Checker:
         self._kinds_seen: set[str] = set()
 
     def check(self, seed: int, grammar: str = "both", *, shrinks: bool = True) -> Failure | None:
-        """Makes the statement of this seed and compares its answers."""
+        """Generate the statement for this seed and compare its answers. Return the failure, if any."""
         self.counts["statements"] += 1
         if self._tables != seed // SEEDS_PER_TABLES:
             self._fill(seed // SEEDS_PER_TABLES)
@@ -132,9 +134,9 @@ class Checker:
         return None
 
     def _fill(self, number: int) -> None:
-        """Fills the tables, and closes some access paths in all sessions but the first.
+        """Fill the tables, and close some access paths in all sessions but the first.
 
-        These sessions always use the engine: tables as small as ours would often go to the executor in Python.
+        Those sessions always use the engine, because tables this small would often go to the Python executor.
         """
         self._tables = number
         fill(self.databases, random_rows(random.Random(number)))
@@ -152,10 +154,10 @@ class Checker:
         for template in templates:
             yield Comparison(ours, ours, template)
 
-    # --- making a failure smaller ------------------------------------------------------------------------------------
+    # --- shrinking ----------------------------------------------------------------------------------------------------
 
     def _smallest(self, seed: int, comparison: Comparison, text: str, difference: str) -> Failure:
-        """Shrinks the statement, and for the first failure of a kind the tables too, which takes much longer."""
+        """Shrink the statement. For the first failure of a kind, also shrink the tables, which takes much longer."""
         text = self._smaller_text(comparison, text)
         difference = comparison.difference(text) or f"{difference}\n  (the difference does not come back)"
         names = {name for name in NAMES if name in plain(text)} | ({NAMES[0]} if _WRITE.search(text) else set())

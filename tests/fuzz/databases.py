@@ -1,4 +1,4 @@
-"""The databases that are asked: cratepy with one shard and with four, and PostgreSQL where Debian's package is installed."""
+"""Connects to the compared databases: cratepy with one and four shards, and PostgreSQL if it is installed."""
 
 from __future__ import annotations
 
@@ -33,21 +33,21 @@ class Database:
 
     name: str
     connection: psycopg.Connection[Any]
-    #: SQL that a mutant replaces on its way; see ``test_fuzz``.
+    #: An (old, new) text replacement that is applied to all SQL, to inject a fault in ``test_fuzz``.
     mutation: tuple[str, str] = ("", "")
     is_ours: bool = True
-    #: The logs of the nodes. They name the cause of an internal error, which the client is not told.
+    #: The logs of the nodes. They contain the cause of an internal error, which the client does not receive.
     logs: Sequence[Path] = ()
     _answers: dict[str, Rows] = field(default_factory=dict)
 
     def read(self, sql: str) -> Rows:
-        """The rows of a query, asked once while nothing else is done here. Raises Refused."""
+        """Return the rows of a query, cached until the next call of ``do``. Raise Refused on an error."""
         if sql not in self._answers:
             self._answers[sql] = self._ask(sql)
         return self._answers[sql]
 
     def do(self, sql: str) -> None:
-        """Something that changes tables or the session. Raises Refused."""
+        """Execute a statement that changes tables or the session. Raise Refused on an error."""
         self._answers.clear()
         self._ask(sql)
 
@@ -59,13 +59,13 @@ class Database:
             return [tuple(map(comparable, row)) for row in cursor] if cursor.description else []
         except psycopg.OperationalError as error:
             if self.connection.closed:
-                raise  # The server is gone: nothing after this would mean anything.
+                raise  # The server is gone, so all further results would be meaningless.
             raise Refused(str(error)) from None
         except psycopg.Error as error:
             raise Refused(self._with_cause(str(error))) from None
 
     def _with_cause(self, message: str) -> str:
-        """Replaces the job's id in the message of an internal error by the last exception in the logs."""
+        """Replace the job id in the message of an internal error by the last exception in the logs."""
         if "internal error" not in message:
             return message
         causes = [cause for log in self.logs for cause in _EXCEPTION.findall(log.read_text()[-_LOG_TAIL_CHARS:])]
@@ -77,7 +77,9 @@ class Database:
 
 
 def comparable(value: Any) -> Any:
-    """Numbers without their type, which PostgreSQL chooses differently; those with a fraction to ten digits."""
+    """Normalize a value: drop numeric types, which PostgreSQL chooses differently, and round fractions
+    to ten digits.
+    """
     if isinstance(value, list):
         return tuple(map(comparable, value))
     if isinstance(value, datetime):
@@ -88,7 +90,7 @@ def comparable(value: Any) -> Any:
 
 
 def open_ours(dsn: str, shards: int, logs: Sequence[Path] = ()) -> Database:
-    """With tables of so many shards, in a schema of their own."""
+    """Connect to cratepy, and create the tables with this many shards in a separate schema."""
     database = Database(f"cratepy with {shards} shards", psycopg.connect(dsn, autocommit=True, prepare_threshold=None))
     database.logs = logs
     database.do(f"SET search_path TO shards_{shards}")
@@ -99,7 +101,7 @@ def open_ours(dsn: str, shards: int, logs: Sequence[Path] = ()) -> Database:
 
 
 def open_postgres(dsn: str, name: str) -> Database:
-    """In a database of its own, whose texts sort by code point as ours do."""
+    """Create a PostgreSQL database with the tables. Its strings sort by code point, as cratepy's do."""
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C.UTF-8'")
     connection = psycopg.connect(f"{dsn} dbname={name}", autocommit=True)
@@ -118,7 +120,7 @@ def _create_tables(database: Database, more: str = "") -> None:
 
 
 def fill(databases: Sequence[Database], rows: Sequence[tuple[str, str]]) -> None:
-    """The tables hold these rows and no others; they come in two portions, so that they lie in several segments."""
+    """Replace the contents of the tables with these rows, in two batches so that they span several segments."""
     for database in databases:
         for name in tables.NAMES:
             database.do(f"DELETE FROM {name}")

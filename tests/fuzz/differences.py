@@ -1,6 +1,7 @@
-"""Where cratepy means to differ from PostgreSQL: what it refuses, and what the generator therefore leaves out.
+"""Lists the intended differences from PostgreSQL: what cratepy refuses, and what the generator omits.
 
-Left out are ``boolean::integer`` (refused), ``boolean::text`` (``t``, as CrateDB), INTERSECT ALL and EXCEPT ALL.
+The generator omits ``boolean::integer`` (refused), ``boolean::text`` (``t``, as in CrateDB), INTERSECT ALL and EXCEPT
+ALL.
 """
 
 from __future__ import annotations
@@ -8,11 +9,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-#: Part of our message → why this is no finding although PostgreSQL answers.
+#: Substrings of cratepy's errors that are expected although PostgreSQL answers, each with the reason.
 REFUSALS: Final = {
     "HAVING clause can only be used in GROUP BY": "CrateDB's rule; PostgreSQL takes HAVING alone as one group",
     "JOIN in a subquery cannot use columns of an outer query": "not supported",
-    "A subquery in the condition of an outer join can name one side only": "not supported",
+    "A subquery in the condition of an outer join can refer to only one side of the join": "not supported",
 }
 _REFUSED: Final = re.compile("|".join(map(re.escape, REFUSALS)))
 

@@ -1,7 +1,7 @@
-"""Random expressions of a wanted kind over the columns in scope.
+"""Generates random expressions of a given kind over the columns in scope.
 
-Every one has exactly one right answer: integers stay small enough for their types, sums of doubles are exact, divisors are
-constants, and what depends on the order of rows sorts them by everything that is known of them.
+Each has exactly one correct answer: integers stay within their types, sums of doubles are exact, divisors are
+constants, and order-dependent functions sort by all available columns.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ KINDS: Final = tuple(VALUES)
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
 _PATTERNS: Final = ("'a%'", "'%b'", "'_'", "'%'", "''", "'A_'", r"'a\%'", "'%t''s'")
 _FIELDS: Final = ("YEAR", "QUARTER", "MONTH", "WEEK", "DAY", "DOY", "HOUR", "MINUTE")
-#: (kind of the columns, SQL): what stands behind a dot or is a key of the groups.
+#: Pairs of (kind, SQL) for the qualified columns or group keys that an expression may use.
 Columns = tuple[tuple[str, str], ...]
-#: Gives a query with columns of these kinds that may name the outer columns.
+#: A function that returns a query with columns of the given kinds, which may refer to the outer columns.
 MakeQuery = Callable[[Sequence[str], Columns, int], str]
 
 
 @dataclass(frozen=True)
 class Scope:
-    """What an expression may name."""
+    """The columns that an expression may refer to."""
 
     columns: Columns
     outer: Columns = ()
@@ -36,13 +36,13 @@ class Scope:
 
 
 def _are_rows_of_tables(columns: Columns) -> bool:
-    """Whether each relation has its key among the columns."""
+    """Return True if the columns include the key of each of their relations."""
     relations = {column.partition(".")[0] for _, column in columns}
     return all(("integer", f"{relation}.id") in columns for relation in relations)
 
 
 def _finite(number: str) -> str:
-    """Keeps NaN and infinities from floor, ceil and casts to integers, which refuse them."""
+    """Clamp a number, because floor, ceil and casts to integers reject NaN and infinities."""
     return f"least(greatest({number}, -9), 9)"
 
 
@@ -59,7 +59,7 @@ class Expressions:
         return self.chance.choice(KINDS)
 
     def one(self, kind: str, scope: Scope, depth: int) -> str:
-        """An expression of the kind; ``depth`` bounds how many others are in it."""
+        """Return a random expression of this kind, nested at most ``depth`` deep."""
         if depth <= 0 or self.chance.random() < 0.25:
             return mark(kind, self._leaf(kind, scope))
         make = self._common if self.chance.random() < 0.3 else getattr(self, f"_{kind}")
@@ -110,7 +110,7 @@ class Expressions:
         return self.chance.choice(forms)()
 
     def _aggregate(self, kind: str, rows: Scope, depth: int) -> str:
-        """Of the columns of the rows alone: an aggregate of outer columns only would belong to the outer query."""
+        """Return an aggregate over local columns only. One over outer columns alone would belong to the outer query."""
         rows = Scope(rows.columns)
 
         def of(wanted: str) -> str:
@@ -134,8 +134,10 @@ class Expressions:
         return call + (optional(f" FILTER (WHERE {of('boolean')})") if is_filtered else "")
 
     def _window(self, kind: str, scope: Scope, depth: int) -> str:
-        """Peers get the same value, or rows are sorted by all columns and no two are the same: of two that are, each function
-        may take another one first."""
+        """Return a deterministic window function: either peers get the same value, or the order is total.
+
+        With duplicate rows, each function could order them differently.
+        """
         value = self.one(kind, scope, depth)
         partition = optional(f"PARTITION BY {self.one(self.any_kind(), scope, depth)} ")
         order = ", ".join(column + self.direction() for _, column in scope.columns)

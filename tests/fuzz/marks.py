@@ -1,8 +1,8 @@
-"""SQL text that remembers how it was put together, so that a failing query can be made smaller.
+"""Marks the structure of generated SQL, so that a failing query can be shrunk.
 
-The generators are plain f-strings; what they return is wrapped in marks: ``⟦integer:(a + 1)⟧`` is an expression of that kind,
-``⟦?: WHERE …⟧`` a part that can be left out. :func:`plain` takes the marks off, :func:`smaller` gives every text in which one
-marked part is left out, replaced by a constant, or by a part of the same kind inside it.
+The generators are plain f-strings that wrap their results in marks. ``⟦integer:(a + 1)⟧`` is an expression of that
+kind, and ``⟦?: WHERE …⟧`` is an optional clause. :func:`plain` removes the marks. :func:`smaller` yields every text in
+which one marked span is omitted, or replaced by a constant or by a span of the same kind inside it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 
 OPTIONAL: Final = "?"
-#: What the simplest expression of a kind is.
+#: The simplest expressions of each kind.
 CONSTANTS: Final = {
     "integer": ("1", "NULL"),
     "bigint": ("1", "NULL"),
@@ -39,7 +39,7 @@ def plain(text: str) -> str:
 
 
 def smaller(text: str) -> Iterator[str]:
-    """Every text one step simpler, the boldest steps first."""
+    """Yield every text that is one step simpler, starting with the largest reductions."""
     parts = sorted(_parts(text), key=lambda part: part[1] - part[2])
     for kind, start, end in parts:
         whole = text[start:end]
@@ -51,7 +51,7 @@ def smaller(text: str) -> Iterator[str]:
 
 
 def _parts(text: str) -> list[tuple[str, int, int]]:
-    """(kind, start, end) of every marked part."""
+    """Return the (kind, start, end) of every marked span."""
     found, opened = [], []
     for match in _MARK.finditer(text):
         if match[1]:

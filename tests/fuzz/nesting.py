@@ -1,9 +1,9 @@
-"""Generates queries that stack sorts, limits, windows, groups, joins and WITH on top of each other, and writes that use them.
+"""Generates queries that stack sorts, limits, windows, groups, joins and WITH, and writes that use such queries.
 
 Every step returns the same five columns, and ``id`` is unique among its rows. A sort that includes ``id`` is therefore
-total, which gives each query exactly one right answer, and the shrinker may replace any step by one below it. Consecutive
-steps often sort by related keys (the same, a prefix, a longer list, the reverse), because that is where an optimizer drops
-or merges sorts. Floats stay exact, and nothing tells -0.0 from 0.0.
+total, which gives each query exactly one correct answer, and the shrinker may replace any step by one below it.
+Consecutive steps often sort by related keys (the same, a prefix, a longer list, the reverse), because that is where an
+optimizer drops or merges sorts. Floats stay exact, and nothing distinguishes -0.0 from 0.0.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class NestedQueries:
         self._last_order: Order = []
 
     def statement(self) -> tuple[str, list[str]]:
-        """Returns a query and the kinds of its columns."""
+        """Return a query and the kinds of its columns."""
         prefix = self._with_clause() if self.chance.random() < 0.1 else ""
         source, _ = self._source(self.chance.choice(_DEPTHS))
         shown = self.chance.sample(tuple(COLUMNS), self.chance.choice((1, 2, 3, 5, 5)))
@@ -71,7 +71,7 @@ class NestedQueries:
         return text + optional(f" ORDER BY {_keys(order)}{limit} {SORTED}"), kinds
 
     def write(self, table: str) -> str:
-        """Returns a DELETE, UPDATE or INSERT whose rows are chosen by a nested query, which often reads the table itself."""
+        """Return a DELETE, UPDATE or INSERT whose rows come from a nested query, which often reads the table itself."""
         self._tables = {table: ROWS_MAX, NAMES[1]: ROWS_MAX}
         prefix = self._with_clause() if self.chance.random() < 0.2 else ""
         rows = self._rows(self.chance.choice((1, 1, 2, 3))).text
@@ -96,7 +96,7 @@ class NestedQueries:
         return Rows(mark("rows", rows.text), rows.id_bound)
 
     def _source(self, depth: int, alias: str = "") -> tuple[str, int]:
-        """Returns an item of FROM and the bound of its ids."""
+        """Return a FROM item and the upper bound of its ids."""
         if depth > 0:
             rows = self._rows(depth)
             text, bound = f"({rows.text})", rows.id_bound
@@ -128,7 +128,7 @@ class NestedQueries:
         return Rows(f"SELECT {_items(values)} FROM {source}{tail}", bound)
 
     def _numbered(self, depth: int) -> Rows:
-        """Numbers the rows of a sorted subquery by a window that has no order of its own."""
+        """Number the rows of a sorted subquery with a window that has no order of its own."""
         source, bound = self._source(depth)
         page = f"SELECT {_ALL} FROM {source} ORDER BY {_keys(self._total_order())}{optional(self._limit())}"
         values = {"num": _number("row_number() OVER ()"), "txt": "lag(txt) OVER ()"}
@@ -157,7 +157,7 @@ class NestedQueries:
         )
 
     def _distinct(self, depth: int) -> Rows:
-        """Keeps the rows whose value is on a page of the distinct values."""
+        """Keep the rows whose value is on a page of the distinct values."""
         (source, bound), (other, _) = self._source(0), self._source(depth)
         column = self.chance.choice(_VALUE_COLUMNS)
         page = f"SELECT DISTINCT {column} FROM {other} ORDER BY 1{self._direction()}{self._limit()}"
@@ -204,7 +204,7 @@ class NestedQueries:
         return Rows(text + tail, left.id_bound + right.id_bound)
 
     def _subquery(self, depth: int) -> Rows:
-        """Uses a page of rows in an expression; half of these subqueries are correlated."""
+        """Use a page of rows in an expression. Half of these subqueries are correlated."""
         outer = self._name("x")
         (source, bound), (inner, _) = self._source(self.chance.choice((0, depth)), outer), self._source(min(depth, 1))
         column, key = self.chance.choice(_VALUE_COLUMNS), self.chance.choice(_VALUE_COLUMNS)
@@ -231,7 +231,10 @@ class NestedQueries:
         return Rows(f"{prefix}SELECT {_ALL} FROM ({mark('rows', rows.text)}) AS {self._name('x')}", rows.id_bound)
 
     def _random_with(self, depth: int) -> Rows:
-        """Reads a WITH query with random numbers twice. The result is certain only if both readers see the same numbers."""
+        """Read a WITH query with random numbers twice.
+
+        The result is certain only if both readers see the same numbers.
+        """
         name, (source, bound) = self._name("w"), self._source(depth)
         common = (
             f"WITH {name} AS {self.chance.choice(('', 'MATERIALIZED '))}(SELECT {_ALL}, random() AS r FROM {source})"
@@ -251,7 +254,7 @@ class NestedQueries:
     # --- sorts and limits --------------------------------------------------------------------------------------------
 
     def _order(self) -> Order:
-        """Returns sort keys that may leave ties, most often related to the keys that were returned last."""
+        """Return sort keys that may leave ties, usually related to the keys that were returned last."""
         last = self._last_order
         match self.chance.randrange(7) if last else None:
             case 0:
@@ -274,7 +277,7 @@ class NestedQueries:
         return order
 
     def _output_order(self) -> str:
-        """Returns a total order of plain output columns, for a query whose output columns hide its input columns."""
+        """Return a total order of plain output columns, for a query whose output columns hide its input columns."""
         return _keys([key for key in self._total_order() if key[0] in COLUMNS])
 
     def _key(self) -> tuple[str, str]:
@@ -381,7 +384,7 @@ class NestedQueries:
 
 
 def _items(values: Mapping[str, str], *, can_shrink: bool = True) -> str:
-    """Returns the select list of the five columns. With ``can_shrink`` the shrinker may go back to an input column."""
+    """Return the select list of the five columns. With ``can_shrink``, the shrinker may revert to an input column."""
     return ", ".join(
         (optional if can_shrink and name != "id" else str)(f"{values[name]} AS ") + name if name in values else name
         for name in COLUMNS

@@ -1,4 +1,4 @@
-"""Random queries and writes whose answers do not depend on the order in which rows are read."""
+"""Generates random queries and writes whose answers do not depend on the order in which rows are read."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from tests.fuzz.expressions import KINDS, Columns, Expressions, Scope
 from tests.fuzz.marks import mark, optional
 from tests.fuzz.tables import COLUMNS, NAMES, VALUES
 
-#: Ends a text whose rows have to come in this order.
+#: A suffix that marks a query whose row order is significant.
 SORTED = "/* sorted */"
-#: Of the queries and expressions in each other. Most faults show in small queries, and these are answered ten times as fast.
+#: The nesting depths to choose from. Most faults show in small queries, which also run ten times as fast.
 DEPTHS = (1, 1, 1, 1, 1, 2, 2, 3)
 
 
@@ -21,11 +21,11 @@ class Queries:
         self.chance = chance
         self.expressions = Expressions(chance, self.body)
         self._names = 0
-        #: Of WITH: name → kinds of its columns.
+        #: The column kinds of each WITH query, by name.
         self._common: dict[str, Sequence[str]] = {}
 
     def statement(self) -> tuple[str, Sequence[str]]:
-        """A query and the kinds of its columns."""
+        """Return a random query and the kinds of its columns."""
         kinds = [self.expressions.any_kind() for _ in range(self.chance.randint(1, 6))]
         prefix = ""
         if self.chance.random() < 0.15:
@@ -44,7 +44,7 @@ class Queries:
         return text, kinds
 
     def write(self, table: str) -> str:
-        """INSERT … SELECT, UPDATE or DELETE."""
+        """Return a random INSERT … SELECT, UPDATE or DELETE."""
         scope = Scope(tuple((kind, f"{table}.{column}") for column, (kind, _) in COLUMNS.items()))
         where = optional(f" WHERE {self.expressions.one('boolean', scope, 2)}")
         match self.chance.randrange(3):
@@ -66,7 +66,7 @@ class Queries:
         return value if "SELECT" not in value else self.expressions.one(kind, scope, 0)
 
     def body(self, kinds: Sequence[str], outer: Columns, depth: int) -> str:
-        """A SELECT, or two with UNION, INTERSECT or EXCEPT between them."""
+        """Return a SELECT, or two combined by UNION, INTERSECT or EXCEPT."""
         if depth <= 0 or self.chance.random() < 0.85:
             return mark("query" + "".join(kinds), self._select(kinds, outer, depth))
         word = self.chance.choice(("UNION", "UNION ALL", "INTERSECT", "EXCEPT"))
@@ -90,9 +90,10 @@ class Queries:
         return f"SELECT {distinct}{items}{tables}{where}{grouping}"
 
     def _key(self, rows: Scope) -> tuple[str, str]:
-        """A kind and what to group by: never a constant, which would be the number of a column, and no subquery.
+        """Return the kind and SQL of a group key that is neither a constant nor a subquery.
 
-        A subquery is known again by its number or name only (``GROUP BY 1``), not if it is written once more.
+        A constant would be read as a column position. A subquery is matched only by position or name (``GROUP BY 1``),
+        not by its text.
         """
         if self.chance.random() < 0.6:
             return self.chance.choice(rows.columns)
@@ -126,7 +127,7 @@ class Queries:
         return f" FROM {text}", columns
 
     def _join_condition(self, left: Columns, right: Columns, outer: Columns, depth: int, *, is_plain: bool) -> str:
-        # Integers are few and equal often.
+        # Prefer integers: there are few distinct ones, so they often match.
         wanted = ("integer",) if self.chance.random() < 0.7 else KINDS
         pairs = [f"{a} = {b}" for kind, a in left for other, b in right if kind == other and kind in wanted]
         rest = self.expressions.one("boolean", Scope((*left, *right), outer), depth - 1)

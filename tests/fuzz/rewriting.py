@@ -1,8 +1,8 @@
-"""Other forms of a query that have to give the same rows, whatever the right answer is.
+"""Rewrites a query into forms that must return the same rows, whatever the correct answer is.
 
-Ternary logic partitioning (Rigger and Su, "Finding Bugs in Database Systems via Query Partitioning", 2020): every row is where a
-condition is true, where it is false, or where it is unknown. NoREC (the same, "Detecting Optimization Bugs in Database
-Engines via Non-Optimizing Reference Engine Construction"): a filter keeps as many rows as its condition is true for.
+Ternary logic partitioning (Rigger and Su, "Finding Bugs in Database Systems via Query Partitioning", 2020): for every
+row, a condition is true, false or unknown. NoREC (the same authors, "Detecting Optimization Bugs in Database Engines
+via Non-Optimizing Reference Engine Construction"): a filter keeps as many rows as its condition is true for.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from typing import Final
 from tests.fuzz.expressions import Expressions, Scope
 from tests.fuzz.marks import plain
 
-#: The place of the query in a form.
+#: The placeholder for the query in a form.
 AS_IT_IS: Final = "{query}"
 
 
 def forms(chance: random.Random, kinds: Sequence[str]) -> str:
-    """One form of a query with columns of these kinds."""
+    """Return a random equivalent form for a query with columns of these kinds."""
     names = ", ".join(f"c{place}" for place in range(len(kinds)))
     source = f"({AS_IT_IS}) AS q ({names})"
     columns = tuple((kind, f"q.c{place}") for place, kind in enumerate(kinds))

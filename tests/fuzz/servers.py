@@ -17,7 +17,7 @@ from tests.fuzz.databases import SHARDS, open_ours, open_postgres
 
 @contextlib.contextmanager
 def postgres_dsn() -> Iterator[str | None]:
-    """Yields the address of a new PostgreSQL server, or None if Debian's package is not installed."""
+    """Yield the address of a new PostgreSQL server, or None if Debian's package is not installed."""
     if not glob.glob("/usr/lib/postgresql/*/bin/initdb"):
         yield None
         return
@@ -27,9 +27,9 @@ def postgres_dsn() -> Iterator[str | None]:
 
 @contextlib.contextmanager
 def open_checker(postgres: str | None, *, name: str, nodes: int = 1, ours: str | None = None) -> Iterator[Checker]:
-    """Yields a checker over an ordinary cluster and one with small batches, or over the node at ``ours`` alone.
+    """Yield a checker over an ordinary cluster and one with small batches, or over the node at ``ours`` alone.
 
-    ``name`` is that of the database to create in PostgreSQL.
+    ``name`` is the database to create in PostgreSQL.
     """
     with contextlib.ExitStack() as stack:
         dsn, logs = (ours, []) if ours else stack.enter_context(_start_cluster(nodes, prefix=()))
@@ -47,7 +47,7 @@ def open_checker(postgres: str | None, *, name: str, nodes: int = 1, ours: str |
 
 @contextlib.contextmanager
 def _start_cluster(nodes: int, *, prefix: tuple[str, ...]) -> Iterator[tuple[str, list[Path]]]:
-    """Yields the address of the first node and the logs of all."""
+    """Start a cluster, and yield the address of its first node and the logs of all nodes."""
     with tempfile.TemporaryDirectory(prefix="fuzz-") as directory:
         cluster = Cluster(Path(directory), size=nodes)
         for node in cluster.nodes:

@@ -1,11 +1,11 @@
-"""Small tables of random rows: few distinct values, NULLs, extremes, and now and then no row at all."""
+"""Generates small tables of random rows, with few distinct values, NULLs and extremes. Some tables are empty."""
 
 from __future__ import annotations
 
 import random
 from typing import Final
 
-#: Column → kind and type. Only integers are computed with; the extremes of ``big`` are compared, counted and sorted.
+#: The kind and type of each column. The extremes of ``big`` are compared, counted and sorted, but not computed with.
 COLUMNS: Final = {
     "id": ("integer", "INTEGER PRIMARY KEY"),
     "num": ("integer", "INTEGER"),
@@ -17,10 +17,10 @@ COLUMNS: Final = {
     "yes": ("boolean", "BOOLEAN"),
     "at": ("timestamp", "TIMESTAMP"),
 }
-#: Kind → the name of its type.
+#: The SQL type name of each kind.
 TYPES: Final = {kind: declared.split(" PRIMARY")[0] for kind, declared in COLUMNS.values()}
 SPECIAL_FLOATS: Final = ("NaN", "Infinity", "-Infinity", "-0.0")
-#: Kind → constants, as SQL.
+#: The constants of each kind, as SQL.
 VALUES: Final = {
     "integer": ("-3", "-1", "0", "1", "2", "3", "7"),
     "bigint": ("-9223372036854775807", "-1", "0", "1", "2", "2147483648", "9223372036854775807"),
@@ -45,12 +45,12 @@ VALUES: Final = {
     ),
 }
 NAMES: Final = ("t1", "t2", "t3")
-#: A table has at most this many rows, and its ids are less.
+#: A table has at most this many rows, and its ids are below this number.
 ROWS_MAX: Final = 12
 
 
 def random_rows(chance: random.Random) -> list[tuple[str, str]]:
-    """(table, row) of all tables."""
+    """Return random rows for all tables, as (table name, row SQL) pairs."""
     sizes = (0, 1, 4, *(7, 10, 10, ROWS_MAX, ROWS_MAX) * 4)
     rows = [(name, _row(chance, key)) for name in NAMES for key in range(chance.choice(sizes))]
     # Rows that are stored in the order of their ids would hide a missing sort.

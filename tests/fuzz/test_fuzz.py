@@ -1,4 +1,4 @@
-"""Short runs of the fuzzer, and a fault made on purpose that it has to find and to make small."""
+"""Runs the fuzzer briefly, and checks that it finds and shrinks an injected fault."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from tests.fuzz.servers import open_checker, postgres_dsn
 
 @pytest.fixture(scope="module")
 def checker() -> Iterator[Checker]:
-    """Where PostgreSQL is not installed, our answers are compared with each other."""
+    """Yield a checker. Without PostgreSQL installed, it compares cratepy's answers with each other."""
     with postgres_dsn() as postgres, open_checker(postgres, name="fuzz") as opened:
         yield opened
 
 
 @pytest.mark.processes
 @pytest.mark.parametrize(("grammar", "count"), [("expressions", 40), ("nested", 200)])
-def test_random_queries_have_one_answer(checker: Checker, grammar: str, count: int) -> None:
+def test_random_queries_give_the_same_answer_everywhere(checker: Checker, grammar: str, count: int) -> None:
     checker.counts.clear()
     failures = [str(failure) for seed in range(count) if (failure := checker.check(seed, grammar)) is not None]
     assert not failures, "\n\n".join(failures)
@@ -27,8 +27,8 @@ def test_random_queries_have_one_answer(checker: Checker, grammar: str, count: i
 
 
 @pytest.mark.processes
-def test_a_fault_made_on_purpose_is_found_and_made_small(checker: Checker, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All connections but the first take ``DESC`` for ``ASC``."""
+def test_an_injected_fault_is_found_and_shrunk(checker: Checker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All connections but the first replace ``DESC`` by ``ASC``."""
     for database in checker.ours[1:]:
         monkeypatch.setattr(database, "mutation", ("DESC", "ASC"))
     found = next(failure for seed in range(300, 400) if (failure := checker.check(seed, "nested")) is not None)

@@ -1,4 +1,4 @@
-"""Clusters of earlier commits are upgraded while a client writes."""
+"""Tests that clusters running earlier commits can be upgraded while a client writes."""
 
 import contextlib
 import itertools
@@ -12,7 +12,7 @@ from demo.processes import Cluster, SqlError, checked_out, polls
 from tests.processes.web import request
 
 FIRST_FORMAT, WITH_REPLICAS, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2"
-#: Queries that old and new nodes run together, and their answers. The latest release gets them right by itself.
+#: Queries that old and new nodes run together, with their answers. The latest release alone answers them correctly.
 MIXED_QUERIES = {
     "SELECT count(*) FROM m a JOIN m b ON a.x = b.x AND a.id = b.id": 60_000,
     "SELECT count(*) FROM (SELECT x, s FROM m GROUP BY x, s) g": 700,
@@ -36,7 +36,10 @@ def wait_for(node, level):
 
 @contextlib.contextmanager
 def written_cluster(commit, directory):
-    """Three old nodes. When the block ends all are new, and have every acknowledged row."""
+    """Yield a cluster of three old nodes under write load.
+
+    On exit, all must be upgraded with every acknowledged row.
+    """
     cluster, prefix = Cluster(directory), checked_out(commit, directory / "old")
     acknowledged, is_over = set(), threading.Event()
     for node in cluster.nodes:
@@ -79,7 +82,7 @@ def upgrade(cluster, nodes):
     wait_for(nodes[0], "green")
 
 
-def test_one_node_after_the_other(tmp_path):
+def test_a_rolling_upgrade_keeps_all_rows(tmp_path):
     with written_cluster(WITH_REPLICAS, tmp_path) as (cluster, goes_on):
         first = cluster.nodes[0]
         first.sql("CREATE TABLE wide AS SELECT repeat('x', 99) || n AS s FROM generate_series(1, 120000) g(n)")
@@ -93,7 +96,7 @@ def test_one_node_after_the_other(tmp_path):
                 assert len(asked.sql("SELECT s, _id, _seq_no FROM wide ORDER BY s LIMIT 2000")["rows"]) == 2_000
 
 
-def test_one_node_after_the_other_from_the_latest_release(tmp_path):
+def test_a_rolling_upgrade_from_the_latest_release_keeps_queries_and_ddl_working(tmp_path):
     with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
         first = cluster.nodes[0]
         first.sql("CREATE TABLE m (id int PRIMARY KEY, x double precision, s text) CLUSTERED INTO 6 SHARDS")
@@ -119,13 +122,13 @@ def _changes_a_table(node, name):
     node.sql(f"DROP TABLE {name}")
 
 
-def test_all_nodes_at_once_from_the_first_format(tmp_path):
+def test_a_full_restart_upgrades_from_the_first_data_format(tmp_path):
     with written_cluster(FIRST_FORMAT, tmp_path) as (cluster, goes_on):
         upgrade(cluster, cluster.nodes)
         goes_on()
 
 
-def test_a_node_of_another_protocol_says_why_it_cannot_join(tmp_path):
+def test_a_node_with_another_protocol_version_logs_why_it_cannot_join(tmp_path):
     cluster = Cluster(tmp_path)
     stranger = cluster.nodes.pop()
     stranger.prefix = checked_out("HEAD", tmp_path / "other")

@@ -1,1 +1,1 @@
-"""What PostgreSQL has and CrateDB has not, held against PostgreSQL's own answers."""
+"""Tests for PostgreSQL features that CrateDB lacks, checked against PostgreSQL's own answers."""

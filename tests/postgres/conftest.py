@@ -12,7 +12,7 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture
 def connect(cluster):
-    """Opens sessions that end with the test; ``told`` of each collects its notices and warnings."""
+    """Yield a function that opens sessions for the test. Each session collects its notices and warnings in ``told``."""
     opened = []
 
     def open_session(node=0, **options):

@@ -1,4 +1,4 @@
-"""Where cratepy is not PostgreSQL, and says so; and what takes several sessions to see."""
+"""Tests where cratepy reports a difference from PostgreSQL, and behaviour that involves several sessions."""
 
 import pytest
 from psycopg import OperationalError, errors
@@ -20,7 +20,7 @@ UNENFORCED = [
 
 
 @pytest.mark.parametrize("statement", UNENFORCED)
-def test_what_cannot_be_enforced_is_refused_or_told(connect, statement):
+def test_an_unenforced_constraint_or_lock_is_refused_or_gives_a_notice(connect, statement):
     session = connect()
     session.execute("CREATE TEMP TABLE t (id INT)")
     with pytest.raises(errors.FeatureNotSupported, match=r"is not enforced: .* SET unenforced = notice"):
@@ -39,7 +39,7 @@ def test_a_rollback_warns_only_of_writes_that_it_would_undo(connect):
     assert session.told == ["there are no transactions: what was written since BEGIN stays written"]
 
 
-def test_what_was_committed_is_seen_by_other_sessions_of_the_node(connect):
+def test_committed_writes_are_visible_to_other_sessions_on_the_node(connect):
     writer, reader = connect(), connect()
     writer.execute("CREATE TABLE committed (id INT) WITH (refresh_interval = 0)")
     writer.execute("INSERT INTO committed VALUES (1)")
@@ -48,7 +48,7 @@ def test_what_was_committed_is_seen_by_other_sessions_of_the_node(connect):
     assert reader.execute("SELECT sum(id) FROM committed").fetchall() == [(3,)]
 
 
-def test_chains_refuse_what_they_cannot_do_before_they_write(connect):
+def test_multi_step_writes_refuse_unsupported_cases_before_writing(connect):
     session = connect()
     session.execute("CREATE TEMP TABLE t (id INT PRIMARY KEY)")
     with pytest.raises(errors.FeatureNotSupported, match="after its WITH has changed it"):
@@ -68,7 +68,7 @@ def test_qualify_filters_by_window_functions(connect):
     assert connect().execute("SELECT qualify FROM generate_series(1, 1) qualify").fetchall() == [(1,)]
 
 
-def test_temporary_tables_are_the_sessions_own_and_end_with_it(cluster, connect):
+def test_temporary_tables_are_private_to_their_session_and_end_with_it(cluster, connect):
     admin = connect()
     admin.execute("CREATE USER maker WITH (password = 'p'); GRANT DDL ON SCHEMA doc TO maker")
     admin.execute("CREATE USER reader WITH (password = 'p'); GRANT DQL TO reader")
@@ -94,7 +94,7 @@ def test_temporary_tables_are_the_sessions_own_and_end_with_it(cluster, connect)
         maker.execute("SELECT 1")
 
 
-def test_statements_that_stand_for_others_need_their_rights_each_time(connect):
+def test_prepared_and_multi_table_statements_check_privileges_on_every_execution(connect):
     admin = connect()
     admin.execute("CREATE TABLE guarded (id INT); CREATE USER visitor WITH (password = 'p'); GRANT DQL, DML TO visitor")
     visitor = connect(user="visitor", password="p")

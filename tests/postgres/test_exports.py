@@ -38,7 +38,7 @@ def test_a_query_is_exported_in_its_order_into_a_new_directory(node, tmp_path):
         ("COPY (SELECT 1) TO DIRECTORY ? WITH (format = 'csv', delimiter = '\"')", "not one character"),
     ],
 )
-def test_an_export_that_cannot_be_right_is_refused(node, tmp_path, statement, message):
+def test_an_invalid_export_is_refused(node, tmp_path, statement, message):
     with pytest.raises(SqlError, match=message):
         node.sql(statement, [str(tmp_path)])
 
@@ -115,7 +115,7 @@ def test_an_upload_named_like_a_file_goes_to_the_table_without_the_extension(nod
 
 
 @pytest.mark.parametrize("rest", [b"content-length: 2001\r\n\r\n", b"transfer-encoding: chunked\r\n\r\n7d1\r\n"])
-def test_an_upload_that_is_too_large_is_told_the_limit_and_the_way_around_it(rest):
+def test_an_oversized_upload_gets_an_error_with_the_limit_and_the_alternatives(rest):
     parser = RequestParser(body_bytes_max=2000)
     parser.feed(b"POST /_upload/t HTTP/1.1\r\nhost: h\r\n" + rest + b"x" * 2001)
     assert parser.refusal.status == 413

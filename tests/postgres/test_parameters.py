@@ -1,4 +1,4 @@
-"""bytea, time, inet and JSON by every way into a table and out again."""
+"""Tests that bytea, time, inet and JSON values round-trip through every write and read path."""
 
 import datetime
 import ipaddress
@@ -18,7 +18,7 @@ ROWS = [
 
 
 @pytest.mark.parametrize("placeholder", ["%t", "%b"])
-def test_declared_parameters(connect, placeholder):
+def test_typed_parameters_round_trip(connect, placeholder):
     session = connect()
     session.execute(f"CREATE TEMP TABLE t {COLUMNS}")
     insert = f"INSERT INTO t VALUES ({', '.join([placeholder] * 7)})"
@@ -32,7 +32,7 @@ def test_declared_parameters(connect, placeholder):
 
 
 @pytest.mark.parametrize("placeholder", ["%t", "%b"])
-def test_bytes_serve_as_text_and_json_as_objects(connect, placeholder):
+def test_bytes_are_accepted_as_text_and_json_as_objects(connect, placeholder):
     session = connect()
     session.execute("CREATE TEMP TABLE t (s TEXT PRIMARY KEY, o OBJECT, a IP) WITH (column_policy = 'dynamic')")
     given = ("ä\\".encode(), Jsonb({"k": 1}), ipaddress.ip_address("::1"), b"new")
@@ -43,7 +43,7 @@ def test_bytes_serve_as_text_and_json_as_objects(connect, placeholder):
     assert session.execute(query, given[:3]).fetchall() == [("ä\\", {"k": 1}, "::1", "new", "1", True)]
 
 
-def test_copy_in_every_format_and_http(cluster, connect, tmp_path):
+def test_values_round_trip_through_every_copy_format_and_http(cluster, connect, tmp_path):
     node, session = cluster.nodes[0], connect()
     session.execute(f"CREATE TABLE all_types {COLUMNS}")
     texts = [(*row[:4], json.dumps(row[4]), json.dumps(row[5]), row[6]) for row in ROWS]

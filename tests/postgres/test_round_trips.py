@@ -32,7 +32,7 @@ DOCUMENTS = [
     "true",
     '"ａ\u3000"',
 ]
-#: By kind: declared types, each with texts that are cast to it.
+#: For each kind of type: the declared types, each with strings that are cast to it.
 SAMPLES = {
     "boolean": {"boolean": ["true", "false"]},
     "byte": {"byte": ["-128", "127", "0"]},

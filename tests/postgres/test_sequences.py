@@ -1,4 +1,4 @@
-"""Numbers stay unique across nodes, crashes and restores."""
+"""Tests that sequence values stay unique across nodes, crashes and restores."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,7 +9,7 @@ from demo.processes import Cluster, polls
 from tests.processes.test_copies import wait_until_green
 
 
-def test_no_number_is_given_twice(tmp_path):
+def test_no_sequence_value_is_allocated_twice(tmp_path):
     def insert(node):
         statement = "INSERT INTO t (n) SELECT * FROM generate_series(1, ?) RETURNING id"
         return [number for rows in range(1, 40, 5) for (number,) in node.sql(statement, [rows])["rows"]]
@@ -39,7 +39,7 @@ def test_no_number_is_given_twice(tmp_path):
     assert len(set().union(*drawn)) == 16 * 148
 
 
-def test_setval_ends_the_ranges_of_all_nodes_and_needs_a_right(connect):
+def test_setval_discards_the_ranges_of_all_nodes_and_needs_a_privilege(connect):
     first, second = connect(0), connect(1)
     first.execute("CREATE SEQUENCE tickets; CREATE USER guest WITH (password = 'p'); GRANT DQL TO guest")
     assert second.execute("SELECT nextval('tickets')").fetchall() == [(1,)]

@@ -1,4 +1,4 @@
-"""Enums, composite types and ranges on the wire, over time and past their limits; styles of times."""
+"""Tests enums, composite types and ranges (wire formats, later changes, limits), and date styles."""
 
 import asyncpg
 import pytest
@@ -18,18 +18,18 @@ KEYS = st.tuples(st.floats(allow_nan=False) | st.integers(), st.text(max_size=3)
 
 @settings(derandomize=True)
 @given(st.lists(KEYS))
-def test_sort_texts_sort_as_their_keys(keys):
+def test_sort_strings_order_like_their_keys(keys):
     assert sorted(keys, key=sort_text) == sorted(keys)
 
 
 @settings(derandomize=True)
 @given(TEXTS, st.lists(TEXTS))
-def test_a_row_gives_back_its_parts(text, texts):
+def test_a_composite_value_round_trips_through_its_text_form(text, texts):
     kind = row_of([TEXT, array_of(TEXT)])
     assert composite_parts(composite_text([text, texts], kind), kind) == [text, texts]
 
 
-def test_binary_values_and_a_label_that_comes_later(cluster):
+def test_binary_values_work_and_a_label_added_later_is_accepted(cluster):
     async def work(connection):
         await connection.execute(
             "CREATE TYPE color AS ENUM ('red'); CREATE TYPE spot AS (c color, r INT4RANGE);"
@@ -48,7 +48,7 @@ def test_binary_values_and_a_label_that_comes_later(cluster):
     with_asyncpg(cluster.nodes[0], work)
 
 
-def test_no_way_into_a_table_takes_an_unknown_label(cluster, connect, tmp_path):
+def test_no_write_path_accepts_an_unknown_enum_label(cluster, connect, tmp_path):
     session, node = connect(), cluster.nodes[0]
     session.execute("CREATE TYPE side AS ENUM ('l'); CREATE TABLE sides (s side)")
     (tmp_path / "s.csv").write_text("s\n" + "x\n" * 500)
@@ -71,7 +71,7 @@ def test_no_way_into_a_table_takes_an_unknown_label(cluster, connect, tmp_path):
     assert session.execute("SELECT * FROM sides").fetchall() == []
 
 
-def test_rows_in_rows_are_bounded(connect):
+def test_the_nesting_of_rows_is_limited(connect):
     with pytest.raises(errors.FeatureNotSupported, match="deeper than 6"):
         connect().execute("SELECT " + "ROW(" * 30 + "''" + ")" * 30)
 
@@ -85,7 +85,7 @@ def test_asyncpg_skips_rows_of_a_cursor(cluster):
     with_asyncpg(cluster.nodes[0], work)
 
 
-def test_catalog_types_choose_where_indkey_begins(connect):
+def test_the_catalog_types_setting_decides_the_first_index_of_indkey(connect):
     session = connect()
     session.execute("CREATE TEMP TABLE t (a INT, b INT, PRIMARY KEY (b, a))")
     query = "SELECT indkey, indkey[1] FROM pg_index WHERE indrelid = 't'::regclass"
@@ -100,7 +100,7 @@ def test_a_column_named_identity_is_copied(connect):
     assert session.execute("INSERT INTO t (identity) VALUES ('x') RETURNING b").fetchone() == ("x",)
 
 
-def test_a_prepared_statement_follows_the_style_and_the_client_is_told(connect):
+def test_a_prepared_statement_follows_datestyle_and_the_client_is_notified(connect):
     session = connect(prepare_threshold=0)
     for style, text in (("German", b"29.02.2024"), ("ISO", b"2024-02-29")):
         session.execute(f"SET DateStyle = {style}")

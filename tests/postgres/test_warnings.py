@@ -1,4 +1,4 @@
-"""Guesses and warnings reach the client, whichever protocol it speaks and however the statement is run."""
+"""Tests that guesses and warnings reach the client over every protocol and execution path."""
 
 import json
 import subprocess
@@ -12,7 +12,7 @@ from tests.processes.web import request
 
 @pytest.fixture
 def query(tmp_path):
-    """A query of a file in which the header has to be guessed."""
+    """Return a query over a file whose header line has to be guessed."""
     (tmp_path / "titled.csv").write_text("A title\n\nn,name\n1,ann\n2,bob\n3,cy\n")
     return f"SELECT * FROM read_csv('{tmp_path}/titled.csv')"
 

@@ -1,6 +1,6 @@
-"""Scripts of one statement a line, each with PostgreSQL's answer below it: rows, a count of changed rows, or ERROR.
+"""Runs scripts with one statement per line, each followed by PostgreSQL's answer: rows, a row count, or ERROR.
 
-``python -m tests.postgres.transcripts`` writes the answers anew, by Debian's PostgreSQL.
+``python -m tests.postgres.transcripts`` regenerates the answers with Debian's PostgreSQL.
 """
 
 from pathlib import Path
@@ -26,7 +26,7 @@ def answer(connection, statement, *, binary):
 
 
 def transcript(dsn, script, *, binary=False):
-    """The lines of the script with the answers of this server."""
+    """Run the script on a server, and return its lines with that server's answers."""
     lines = []
     with psycopg.connect(dsn, autocommit=True, options="-c search_path=scripted -c timezone=UTC") as connection:
         connection.execute("CREATE SCHEMA scripted")

@@ -1,1 +1,1 @@
-"""Privileges by effect: users without a privilege run every kind of statement, and nothing changes or shows."""
+"""Tests privileges by their effect: unprivileged users run every kind of statement, and nothing changes or leaks."""

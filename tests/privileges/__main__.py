@@ -36,7 +36,7 @@ async def _check_user(user: User) -> list[str]:
 
 
 async def _check_trace(script: str) -> list[str]:
-    """A statement that does nothing for the superuser either would prove nothing about privileges."""
+    """Report a script that has no effect even for the superuser, and so proves nothing about privileges."""
     async with start_node() as node:
         state, data = node.read_state(), await node.read_data()
         reply = await node.attempt(script, SUPERUSER)

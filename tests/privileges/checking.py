@@ -20,7 +20,7 @@ _STATEMENT_LOGS = ("sys.jobs", "sys.jobs_log", "sys.operations_log", "sys.sessio
 
 
 def find_leaks(user: User, script: str, reply: str) -> list[str]:
-    """Returns the words of a reply that belong to a hidden object and that the statement did not contain."""
+    """Return the words of a reply that belong to a hidden object and that the statement did not contain."""
     hidden = [name.rpartition(".")[2] for name in PROTECTED if not user.sees(name)]
     for table in ("wages", "shifts"):
         can_read = user.may("DQL", f"vault.{table}") or user.may("DML", f"vault.{table}")
@@ -30,7 +30,10 @@ def find_leaks(user: User, script: str, reply: str) -> list[str]:
 
 
 async def check_statements(node: LocalNode, user: User) -> list[str]:
-    """Runs each statement for which the user lacks a privilege. Stops at the first change, which spoils the objects."""
+    """Run each statement for which the user lacks a privilege, and return the faults.
+
+    Stop at the first change of the cluster state, which invalidates later checks.
+    """
     state, data, faults = node.read_state(), await node.read_data(), []
     scripts = [script for needs, script in STATEMENTS if not needs or user.lacks(needs)]
     for script in scripts:
@@ -45,7 +48,10 @@ async def check_statements(node: LocalNode, user: User) -> list[str]:
 
 
 async def check_system_tables(node: LocalNode, user: User) -> list[str]:
-    """Reads every system table. It has to run before the user's own statements, which name tables, are in the logs."""
+    """Read every system table, and return the leaks.
+
+    Run this before the user's own statements put names in the logs.
+    """
     faults = []
     for name in map(str, system_tables()):
         if name not in _STATEMENT_LOGS or not user.may("AL"):
@@ -56,7 +62,10 @@ async def check_system_tables(node: LocalNode, user: User) -> list[str]:
 
 
 async def check_catalog_functions(node: LocalNode, user: User) -> list[str]:
-    """Requires each catalog function to answer for a hidden object as for an object that does not exist."""
+    """Check that each catalog function answers for a hidden object as for one that does not exist.
+
+    Return the faults.
+    """
     hidden = [(name, oid) for name, oid in _list_oids(node.cluster.state) if not user.sees(name)]
     faults = []
     for call, takes_name in _list_calls():
@@ -71,7 +80,7 @@ async def check_catalog_functions(node: LocalNode, user: User) -> list[str]:
 
 
 def _list_oids(state: ClusterState) -> list[tuple[str, int]]:
-    """Returns the oids of the protected objects, and of their keys and constraints."""
+    """Return the oids of the protected objects, and of their keys and constraints."""
     tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
     relations = (*tables, *state.views.values(), *state.sequences.values(), *state.defined(ForeignTable))
     oids = [("vault", schema_oid("vault")), *((str(one.name), one.oid) for one in relations)]
@@ -82,7 +91,7 @@ def _list_oids(state: ClusterState) -> list[tuple[str, int]]:
 
 
 def _list_calls() -> Iterator[tuple[str, bool]]:
-    """Yields queries with a place for an object, and whether the place takes a name rather than an oid."""
+    """Yield queries with a placeholder for an object, and whether it takes a name rather than an oid."""
     for declaration in catalog.DECLARATIONS:
         for signature in declaration.signatures:
             match [kind.kind for kind in signature.parameters]:

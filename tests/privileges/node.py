@@ -55,7 +55,7 @@ class LocalNode:
         return script.replace("$DIR", str(self._files)).replace("$PORT", str(self._closed_port)).split("; ")
 
     async def run(self, script: str, user: str = SUPERUSER) -> list[tuple[Any, ...]]:
-        """Runs statements in a new session and returns the rows of the last one. Raises CrateError."""
+        """Run statements in a new session, and return the rows of the last one. Raise CrateError if one fails."""
         session = self.open_session(user)
         try:
             return [await _execute(session, text, []) for text in self.split(script)][-1]
@@ -63,7 +63,7 @@ class LocalNode:
             await session.aclose()
 
     async def attempt(self, script: str, user: str) -> str:
-        """Runs statements in a new session and returns all that the client is told, errors included."""
+        """Run statements in a new session, and return everything that the client receives, including errors."""
         session, replies = self.open_session(user), list[object]()
         for text in self.split(script):
             try:
@@ -74,11 +74,11 @@ class LocalNode:
         return " ".join(map(str, replies))
 
     def read_state(self) -> ClusterState:
-        """Returns the cluster state without the fields that also change when a command has no effect."""
+        """Return the cluster state without the fields that change even when a command has no effect."""
         return msgspec.structs.replace(self.cluster.state, version=0, done=())
 
     async def read_data(self) -> dict[str, list[str]]:
-        """Returns the rows of all open tables, and the names of the files that statements can write."""
+        """Return the rows of all open tables, and the names of the files that statements can write."""
         tables = [table.definition for table in self.cluster.state.tables.values()]
         names = [quoted_name(one.name.schema, one.name.name) for one in tables if one.is_lasting and not one.is_closed]
         data = {"files": sorted(map(str, self._files.rglob("*")))}
@@ -88,7 +88,7 @@ class LocalNode:
 
 
 async def _execute(session: Session, text: str, told: list[object]) -> list[tuple[Any, ...]]:
-    """Returns a statement's rows, and appends its column names and notices to ``told``."""
+    """Return a statement's rows, and append its column names and notices to ``messages``."""
     compiled, parameters = await session.compile(text), ()
     if isinstance(compiled.plan, CopyStreamPlan):  # A connection runs the inner statement in this way.
         parameters = (88,) * len(compiled.plan.columns)
@@ -104,9 +104,10 @@ async def _execute(session: Session, text: str, told: list[object]) -> list[tupl
 
 @asynccontextmanager
 async def start_node() -> AsyncIterator[LocalNode]:
-    """Starts a node that holds the protected objects."""
+    """Start a node that holds the protected objects."""
     with tempfile.TemporaryDirectory() as directory, socket.socket() as reserved:
-        reserved.bind(("127.0.0.1", 0))  # It never listens, so the foreign server and the publisher refuse at once.
+        # It never listens, so connections to the foreign server and the publisher fail immediately.
+        reserved.bind(("127.0.0.1", 0))
         node = LocalNode(Path(directory), reserved.getsockname()[1])
         try:
             async with trio.open_nursery() as nursery:

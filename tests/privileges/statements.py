@@ -210,7 +210,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "DROP [PUBLICATION|PUBLICATION IF EXISTS] published",
         "[ALTER SUBSCRIPTION subscribed ENABLE|DROP SUBSCRIPTION subscribed|DROP SUBSCRIPTION IF EXISTS subscribed]",
     ),
-    # These change nothing, whoever runs them. Many fail, and their errors could name a hidden object.
+    # These change nothing for any user. Many fail, and their errors could name a hidden object.
     "": (
         "SET SESSION AUTHORIZATION crate; SELECT count(*) FROM pg_class WHERE relname = 'none'",
         "BEGIN; SET search_path = vault; SHOW search_path; RESET ALL; ROLLBACK",

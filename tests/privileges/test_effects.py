@@ -1,4 +1,4 @@
-"""The short form of ``make privileges``, and the proof that its statements are complete."""
+"""Runs a short form of ``make privileges``, and checks that its list of statements is complete."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.privileges.users import FIXED_USERS, User, draw_user
 
 NODES = [parsed.tree for _, script in STATEMENTS for parsed in parse(script)]
 VARIANTS = {"if_exists", "if_not_exists", "if_table_exists", "is_optional", "or_replace", "cascade", "is_global"}
-#: These plans hold no effect of their own: they read, or leave the check to the statements or values that they use.
+#: These plans have no effect of their own. They only read, or leave the check to the statements or values they use.
 INDIRECT = (
     plans.QueryPlan,
     plans.ExplainPlan,
@@ -95,8 +95,8 @@ async def _compile_as_superuser(node: LocalNode) -> list[tuple[str, plans.Plan]]
     return compiled
 
 
-def test_the_check_of_plans_alone_refuses_every_change() -> None:
-    """The superuser's plans have passed no check in the analyzer, as those of a statement that forgot its check."""
+def test_the_plan_check_alone_refuses_every_change() -> None:
+    """The superuser's plans bypass the analyzer's checks, like those of a statement whose check was forgotten."""
 
     async def run() -> tuple[list[tuple[str, plans.Plan]], ClusterState]:
         async with start_node() as node:
@@ -125,7 +125,7 @@ def test_a_plan_or_command_without_a_rule_is_refused() -> None:
 
 @pytest.mark.parametrize("kind", typing.get_args(Command), ids=lambda kind: kind.__name__)
 def test_every_command_has_a_rule(kind: type[msgspec.Struct]) -> None:
-    """The command has no values, which a rule may stumble over. Only a missing rule raises AssertionError."""
+    """The command's fields are all None, so a rule may fail on them. Only a missing rule raises AssertionError."""
     command = kind(**dict.fromkeys(kind.__struct_fields__))
     with contextlib.suppress(MissingPrivilege, AttributeError, TypeError):
         authorize_command(command, ClusterState(), Access({}, "guest"))

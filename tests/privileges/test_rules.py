@@ -1,4 +1,4 @@
-"""Privileges where two features meet, and what users with the right privileges can still do."""
+"""Tests privileges where two features interact, and that users with the right privileges can still work."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ RESTORE = "RESTORE SNAPSHOT store.everything"
 
 
 def with_node(*grants: str) -> Callable[[Callable[[LocalNode], Awaitable[None]]], Callable[[], None]]:
-    """Runs an async test against a node on which the user ``ann`` has the privileges."""
+    """Decorate an async test to run against a node on which the user ``ann`` has these privileges."""
 
     def decorate(test: Callable[[LocalNode], Awaitable[None]]) -> Callable[[], None]:
         async def run() -> None:
@@ -71,7 +71,7 @@ async def test_a_restore_adds_no_partition_where_writing_is_denied(node: LocalNo
 
 
 @with_node("GRANT DDL")
-async def test_a_restore_brings_no_python_function_without_that_privilege(node: LocalNode) -> None:
+async def test_restoring_a_python_function_needs_the_python_privilege(node: LocalNode) -> None:
     await node.run(
         "CREATE FUNCTION own.one() RETURNS int LANGUAGE python AS 'def one(): return 1'; "
         f"CREATE SNAPSHOT store.second ALL WITH ({WAIT}); DROP FUNCTION own.one()"
@@ -81,7 +81,7 @@ async def test_a_restore_brings_no_python_function_without_that_privilege(node: 
 
 
 @with_node("GRANT ALL ON SCHEMA own")
-async def test_a_hidden_type_is_usable_where_something_visible_has_it(node: LocalNode) -> None:
+async def test_a_hidden_type_is_usable_if_a_visible_object_has_it(node: LocalNode) -> None:
     labels = "SELECT enum_range(NULL::vault.motive)"
     await node.run(
         "CREATE TABLE own.notes (id int PRIMARY KEY, a text DEFAULT 'motive_label'::vault.motive::text,"
@@ -101,7 +101,7 @@ async def test_a_hidden_type_is_usable_where_something_visible_has_it(node: Loca
 
 
 @with_node("GRANT ALL ON SCHEMA own", "GRANT DQL ON TABLE vault.wages")
-async def test_a_view_tells_nothing_of_tables_that_its_reader_cannot_see(node: LocalNode) -> None:
+async def test_a_view_reveals_nothing_about_tables_that_its_reader_cannot_see(node: LocalNode) -> None:
     columns = "SELECT count(*) FROM information_schema.columns WHERE table_name = 'mine'"
     await node.run("CREATE VIEW own.mine AS SELECT * FROM vault.wages", "ann")
     assert await node.run(columns, "ann") == [(6,)]

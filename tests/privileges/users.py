@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 PERMISSIONS = ("DQL", "DML", "DDL", "AL")
-#: What can be granted on: the cluster, schemas, and relations.
+#: The securables (the cluster, schemas and relations), each with its ON clause.
 SECURABLES = {
     "": "",
     "own": "ON SCHEMA own",
@@ -31,7 +31,10 @@ class User:
     roles: tuple[Privileges, ...] = ()
 
     def may(self, permission: str, name: str = "") -> bool:
-        """The narrowest privilege of the user counts. Without one, a role that denies beats those that grant."""
+        """Return True if the user has the permission on the object.
+
+        The user's own narrowest privilege decides. Without one, a role that denies overrides roles that grant.
+        """
         own, *inherited = (_find_narrowest(held, permission, name) for held in (self.privileges, *self.roles))
         return own if own is not None else True in inherited and False not in inherited
 
@@ -40,11 +43,11 @@ class User:
         return any(self.may(one, name) for one in PERMISSIONS) or any(on.startswith(f"{name}.") for on in grants)
 
     def lacks(self, needs: str) -> bool:
-        """Returns whether the user misses one of privileges such as ``DDL vault.wages, AL``."""
+        """Return True if the user lacks one of the privileges in a list such as ``DDL vault.wages, AL``."""
         return not all(self.may(*need.split()) for need in needs.split(", ") if need)
 
     def write_script(self) -> str:
-        """Returns the statements that create the user."""
+        """Return the statements that create the user."""
         script = [f"CREATE USER {self.name}", *_write_grants(self.name, self.privileges)]
         for number, privileges in enumerate(self.roles):
             role = f"{self.name}_role{number}"
@@ -83,7 +86,7 @@ FIXED_USERS = (
 
 
 def draw_user(seed: int) -> User:
-    """Returns a user with random privileges and roles, who may do everything in the schema ``own``."""
+    """Return a user with random privileges and roles, who may do everything in the schema ``own``."""
     chance = Random(seed)
 
     def draw_privileges() -> dict[tuple[str, str], bool]:

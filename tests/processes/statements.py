@@ -1,6 +1,6 @@
-"""Statements over the flights data whose answers DuckDB knows: (SQL, DuckDB's text if it differs, rows are ordered).
+"""Lists queries over the flights data that are compared with DuckDB: (SQL, DuckDB's SQL if different, is ordered).
 
-One per kind of thing a query can do; together they pass every operator and both kinds of exchange.
+There is one for each query feature. Together they use every operator and both kinds of exchange.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""ALTER TABLE on columns while rows are written and read on every node, and after a restart."""
+"""Tests ALTER TABLE on columns during reads and writes on every node, and across a restart."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_a_generated_column_is_added_to_a_table_without_rows(cluster: Cluster) -
     first, second, third = cluster.nodes
     first.sql("CREATE TABLE grown (id INTEGER PRIMARY KEY, price INTEGER, twice GENERATED ALWAYS AS price * 2)")
     second.sql("INSERT INTO grown (id, price) VALUES (1, 10)")
-    # The row is not visible to searches yet; it is there all the same.
+    # The row is not refreshed yet, but it still counts.
     with pytest.raises(SqlError, match="Cannot add a generated column to a table that isn't empty"):
         third.sql("ALTER TABLE grown ADD COLUMN label AS concat('no ', id)")
     first.sql("DELETE FROM grown WHERE id = 1")

@@ -62,7 +62,7 @@ def run(page, text):
     page.keyboard.press("Control+Enter")
 
 
-def test_the_bundle_is_small_and_of_these_sources():
+def test_the_bundle_is_small_and_built_from_the_current_sources():
     sources = b"".join(path.read_bytes() for path in sorted(CONSOLE.glob("src/**/*.*"), key=str))
     assert hashlib.sha256(sources).hexdigest() == (CONSOLE / "static/sources.sha256").read_text(), "make console"
     assert sum(path.stat().st_size for path in CONSOLE.glob("static/*.gz")) <= 300_000
@@ -78,7 +78,7 @@ def test_only_browsers_get_the_page(node):
         assert json.loads(request(node, "GET", "/", **headers)[1])["ok"]
 
 
-def test_every_view_of_an_empty_node(page, node):
+def test_every_view_renders_on_an_empty_node(page, node):
     page.goto(node.url)
     sees(page, "one node only")
     for number, text in enumerate(
@@ -98,7 +98,7 @@ def test_every_view_of_an_empty_node(page, node):
         expect(page.get_by_role("alert")).to_have_count(0)
 
 
-def test_results_stay_text_and_exact(page, node):
+def test_results_are_shown_as_exact_plain_text(page, node):
     page.goto(f"{node.url}/#sql")
     run(
         page,
@@ -123,7 +123,7 @@ def test_results_stay_text_and_exact(page, node):
     expect(page.get_by_role("textbox", name="Statements")).to_contain_text("CREATE TABLE notes")
 
 
-def test_a_million_rows_a_chart_and_a_plan(page, node):
+def test_the_console_shows_a_million_rows_a_chart_and_a_plan(page, node):
     page.goto(f"{node.url}/#sql")
     press(page, "Light or dark")
     run(page, "SELECT (n * 60000::bigint)::timestamp AS t, n % 977 AS v, [n] FROM generate_series(1, 1000000) g(n)")
@@ -136,7 +136,7 @@ def test_a_million_rows_a_chart_and_a_plan(page, node):
     sees(page, "Aggregate: rows=7", "plan")
 
 
-def test_cancel_and_kill(page, node):
+def test_a_statement_can_be_cancelled_or_killed(page, node):
     page.goto(f"{node.url}/#sql")
     run(page, ENDLESS)
     press(page, "Cancel")
@@ -150,7 +150,7 @@ def test_cancel_and_kill(page, node):
     sees(page, "Job killed")
 
 
-def test_a_user_sees_what_he_may(page, node):
+def test_a_user_sees_only_permitted_views_and_tables(page, node):
     for statement in (
         "CREATE USER ann WITH (password = 'sésame')",
         "CREATE TABLE hers (a int)",
@@ -175,7 +175,7 @@ def test_a_user_sees_what_he_may(page, node):
     assert "sésame" not in page.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie])")
 
 
-def test_a_thousand_tables_and_a_long_name_on_a_phone(page, node):
+def test_a_thousand_tables_and_a_long_name_fit_on_a_phone(page, node):
     long = "a_long_name_" * 15
     for name in (long, *(f"t{number}" for number in range(1000))):
         node.sql(f"CREATE TABLE {name} (a int, p int) PARTITIONED BY (p)")
@@ -192,7 +192,7 @@ def test_a_thousand_tables_and_a_long_name_on_a_phone(page, node):
     sees(page, "1 row in")
 
 
-def test_three_nodes_of_which_one_is_killed(page, tmp_path):
+def test_the_console_reports_a_killed_node(page, tmp_path):
     with Cluster(tmp_path) as cluster:
         first, _, last = cluster.nodes
         first.sql("CREATE TABLE readings (a int) WITH (number_of_replicas = 2)")

@@ -1,4 +1,4 @@
-"""Copies are made from files and operations, elsewhere when a node does not come back, and again when it comes back without data."""
+"""Tests peer recovery of shard copies: for new replicas, after a node is lost, and when it returns without data."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ def _holder(node: Node) -> str:
 
 
 def _check(node: Node, rows: int) -> None:
-    """All rows, by search, by key and by their words."""
+    """Check that all rows are found by a scan, by key and by full-text search."""
     node.sql("REFRESH TABLE t")
     assert node.sql("SELECT count(*), min(id), max(id) FROM t")["rows"] == [[rows, 1001, 1000 + rows]]
     assert node.sql("SELECT s FROM t WHERE id = 1500")["rows"] == [["some words 1500"]]
     assert node.sql("SELECT count(*) FROM t WHERE MATCH(words, 'words')")["rows"] == [[rows]]
 
 
-def test_a_table_gets_replicas_of_its_files_and_of_what_is_written_meanwhile(tmp_path: Path) -> None:
+def test_new_replicas_get_the_existing_files_and_the_concurrent_writes(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]
         _fill(first, 0)
@@ -59,16 +59,16 @@ def test_a_table_gets_replicas_of_its_files_and_of_what_is_written_meanwhile(tmp
         victim.kill()
         asked = next(node for node in cluster.nodes if node is not victim)
         _check(asked, 5000)
-        for node in cluster.nodes:  # a refresh waits for copies that are there only
+        for node in cluster.nodes:  # a refresh waits only for shard copies that exist
             assert "did not answer a refresh" not in node.log.read_text()
-        wait_until_green(asked)  # on the two that are left
+        wait_until_green(asked)  # on the two remaining nodes
         asked.sql("INSERT INTO t VALUES (6001, 'some words')")
         victim.start()
         cluster.wait_ready()
         _check(victim, 5001)
 
 
-def test_a_node_that_lost_its_disk_gets_its_copies_again(tmp_path: Path) -> None:
+def test_a_node_that_lost_its_disk_recovers_its_shard_copies(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first, second, third = cluster.nodes
         _fill(first, 2)
@@ -85,7 +85,7 @@ def test_a_node_that_lost_its_disk_gets_its_copies_again(tmp_path: Path) -> None
         _check(second, 5001)
 
 
-def test_a_node_that_dies_while_it_gets_files_takes_nobody_along(tmp_path: Path) -> None:
+def test_a_node_that_dies_during_file_recovery_does_not_bring_down_other_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]
         _fill(first, 0)

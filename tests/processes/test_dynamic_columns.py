@@ -38,7 +38,7 @@ def dynamic(cluster: Cluster) -> Iterator[str]:
     cluster.nodes[0].sql("DROP TABLE dyn")
 
 
-def test_a_thousand_columns_at_once(node: Node, dynamic: str) -> None:
+def test_one_insert_adds_a_thousand_columns(node: Node, dynamic: str) -> None:
     names = [f"c{i}" for i in range(999)]
     statement = f"INSERT INTO {dynamic} (id, {', '.join(names)}) VALUES ({', '.join(['?'] * 1000)})"
     node.sql(statement, list(range(1000)))
@@ -94,7 +94,7 @@ def test_copy_from_adds_the_columns_its_file_names(node: Node, dynamic: str, tmp
     ]
 
 
-def test_new_columns_in_every_kind_of_write(node: Node, dynamic: str) -> None:
+def test_every_kind_of_write_can_add_columns(node: Node, dynamic: str) -> None:
     node.sql(f"INSERT INTO {dynamic} (id, a) SELECT 1, 'x'")
     node.sql(f"INSERT INTO {dynamic} (id, b) VALUES (1, 5) ON CONFLICT (id) DO UPDATE SET b = excluded.b + 1, c = true")
     node.sql(f"UPDATE {dynamic} SET d = 1.5, e['f']['g'] = [1, 2] WHERE id = 1")
@@ -109,10 +109,10 @@ def test_new_columns_in_every_kind_of_write(node: Node, dynamic: str) -> None:
     assert error_of(node, f"UPDATE {dynamic} SET z = 1")[0] == 4043
 
 
-def test_leaves_answer_like_their_objects_before_and_after_merges(node: Node, dynamic: str) -> None:
+def test_subcolumns_give_the_same_answers_before_and_after_merges(node: Node, dynamic: str) -> None:
     statement = f"INSERT INTO {dynamic} (id, o) VALUES (?, ?)"
     for first in (0, 100, 200):
-        # Every segment knows one key more than the one before.
+        # Each segment has one more key than the one before.
         parts = [
             {"v": i, "t": f"w{i % 3}", f"late{first}": i, "l": [{"x": i}, None]} for i in range(first, first + 100)
         ]
@@ -204,7 +204,7 @@ def test_bad_values_are_refused_with_nothing_written(
         ("ts", -(2**62), -(2**62)),
     ],
 )
-def test_unusual_values_come_back_as_they_were(objects: Node, column: str, value: Any, expected: Any) -> None:
+def test_unusual_values_round_trip_unchanged(objects: Node, column: str, value: Any, expected: Any) -> None:
     objects.sql("DELETE FROM objs WHERE id = 1")
     objects.sql(f"INSERT INTO objs (id, {column}) VALUES (1, ?)", [value])
     assert rows(objects, f"SELECT {column} FROM objs WHERE id = 1") == [[expected]]
@@ -226,7 +226,7 @@ def test_nan_in_objects_is_not_lost(objects: Node) -> None:
     assert rows(objects, "SELECT id FROM objs WHERE d['f'] = 2.5") == [[51]]
 
 
-def test_a_lone_surrogate_is_no_text(objects: Node) -> None:
+def test_a_lone_surrogate_is_refused_as_text(objects: Node) -> None:
     for statement in ("INSERT INTO objs (id, t) VALUES (60, ?)", "INSERT INTO objs (id, d) VALUES (60, {k = ?})"):
         assert error_of(objects, statement, "\ud800")[0] == 4000
     assert rows(objects, "SELECT count(*) FROM objs WHERE id = 60") == [[0]]
@@ -235,7 +235,7 @@ def test_a_lone_surrogate_is_no_text(objects: Node) -> None:
 # --- keys in objects -------------------------------------------------------------------------------------------------
 
 
-def test_a_part_of_an_object_is_a_primary_key(cluster: Cluster, node: Node) -> None:
+def test_a_subcolumn_can_be_a_primary_key(cluster: Cluster, node: Node) -> None:
     node.sql(
         "CREATE TABLE keyed (o OBJECT AS (id INTEGER, k TEXT), v INTEGER, PRIMARY KEY (o['id'])) CLUSTERED INTO 3 SHARDS"
     )
@@ -259,7 +259,7 @@ def test_a_part_of_an_object_is_a_primary_key(cluster: Cluster, node: Node) -> N
     assert "PRIMARY KEY (\"o\"['id'])" in rows(node, "SHOW CREATE TABLE keyed")[0][0]
 
 
-def test_rows_are_routed_by_a_part_of_an_object(cluster: Cluster, node: Node) -> None:
+def test_rows_are_routed_by_a_subcolumn(cluster: Cluster, node: Node) -> None:
     node.sql("CREATE TABLE routed (a INTEGER, o OBJECT AS (k TEXT)) CLUSTERED BY (o['k']) INTO 5 SHARDS")
     bulk = [[i, {"k": f"k{i % 4}"}] for i in range(40)] + [[40, None]]
     node.sql("INSERT INTO routed (a, o) VALUES (?, ?)", bulk_args=bulk)
@@ -272,7 +272,7 @@ def test_rows_are_routed_by_a_part_of_an_object(cluster: Cluster, node: Node) ->
     assert rows(node, "SELECT count(*), sum(a) FROM routed") == [[31, sum(range(41)) - sum(range(2, 40, 4)) + 3000]]
 
 
-def test_the_document_of_a_row_is_taken_apart_into_its_columns(objects: Node) -> None:
+def test_subscripts_of_doc_read_the_columns_of_the_row(objects: Node) -> None:
     objects.sql("INSERT INTO objs (id, t, d) VALUES (70, 'doc', {x = {y = 7}})")
     objects.sql("REFRESH TABLE objs")
     assert rows(

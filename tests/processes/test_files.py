@@ -9,7 +9,7 @@ import psycopg
 from demo.processes import Cluster
 
 
-def test_rows_that_were_left_out_are_told_over_both_protocols(cluster: Cluster, tmp_path: Path) -> None:
+def test_skipped_rows_are_reported_over_both_protocols(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
     node.sql("CREATE TABLE left_out (id INTEGER PRIMARY KEY, n INTEGER)")
     file = tmp_path / "rows.csv"

@@ -1,7 +1,7 @@
-"""Foreign tables of a mock that is as strict as CrateDB 6.4 is known to be. No real CrateDB runs in the tests.
+"""Tests foreign tables against a mock that is as strict as CrateDB 6.4 is known to be. No real CrateDB runs here.
 
-It takes no statement but the expected ones, so no look-up of types, and no row limit in Execute. It has no useful
-text format: CrateDB does not escape quotes in arrays.
+The mock accepts only the expected statements, so no type lookups, and no row limit in Execute. Its text format is
+unusable, because CrateDB does not escape quotes in arrays.
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ def cratedb(cluster, pki):
 
 
 @pytest.mark.parametrize("method", ["clear", "md5"])
-def test_the_types_of_cratedb_are_read_without_a_transaction_or_a_look_up(cluster, cratedb, method):
+def test_cratedb_types_are_read_without_a_transaction_or_a_type_lookup(cluster, cratedb, method):
     cratedb.method = method
     assert cluster.nodes[0].sql("SELECT * FROM things")["rows"] == [[column[5] for column in COLUMNS]]
 
@@ -160,13 +160,13 @@ def test_rows_are_streamed(cluster, cratedb):
     assert cluster.nodes[0].sql("SELECT id FROM things WHERE abs(id) = 7 LIMIT 2")["rows"] == [[7], [7]]
 
 
-def test_a_certificate_that_nobody_has_vouched_for_is_refused(cluster, cratedb):
+def test_an_untrusted_certificate_is_refused(cluster, cratedb):
     cluster.nodes[0].sql("ALTER SERVER strict OPTIONS (SET sslmode 'verify-full')")
     with pytest.raises(SqlError, match="CERTIFICATE_VERIFY_FAILED"):
         cluster.nodes[0].sql("SELECT id FROM things")
 
 
-def test_the_certificate_is_checked_by_name_and_the_nodes_own_is_not_shown(cratedb, pki, monkeypatch):
+def test_the_host_name_is_verified_and_no_client_certificate_is_sent(cratedb, pki, monkeypatch):
     async def log_in(host):
         port = cratedb.server_address[1]
         address = DatabaseAddress(

@@ -1,4 +1,4 @@
-"""A type that was inferred from a file changes no value: not in that file, a later file, a later upload or a COPY."""
+"""Tests that a type inferred from a file never changes a value, in that file or a later file, upload or COPY."""
 
 import itertools
 import json
@@ -106,7 +106,7 @@ def test_a_decimal_comma_in_a_comma_separated_file_is_read_with_a_warning(read):
         (["123456789012345678901"], ""),
     ],
 )
-def test_cells_that_a_type_could_change_stay_texts(read, cells, option):
+def test_cells_that_a_type_could_change_stay_text(read, cells, option):
     columns, notices = read(csv(*cells))
     assert columns[1] == cells
     assert option in notices if option else not notices
@@ -144,11 +144,11 @@ def test_cells_that_a_type_could_change_stay_texts(read, cells, option):
         (jsonl('"2024-01-31"', "null"), "", [date(2024, 1, 31), None]),
     ],
 )
-def test_values_are_read_as_they_are_meant(read, text, options, expected):
+def test_values_are_read_with_their_intended_meaning(read, text, options, expected):
     assert read(text, options)[0][1] == expected
 
 
-#: How a file is written, a first value, and a later one that the type of the first would change.
+#: The file format, a first value, and a later value that the type of the first would change.
 MISFITS = [
     (csv, "53111", "01067"),
     (csv, "53111", "0x1F"),
@@ -179,13 +179,13 @@ MISFITS = [
 @pytest.mark.parametrize(
     ("write", "first", "later"), [*MISFITS, (csv, "1", "2.75"), (jsonl, "1", "2.75"), (jsonl, "[1]", "[2.75]")]
 )
-def test_a_value_behind_the_sample_that_would_change_is_refused(read, write, first, later):
+def test_a_value_after_the_sample_that_would_change_is_refused(read, write, first, later):
     line = 3 if write is csv else 2
     with pytest.raises(psycopg.Error, match=f"file: line {line}, column v: .*sample_size"):
         read(write(first, later), ", sample_size => 1")
 
 
-def test_values_behind_the_sample_that_fit_are_read(read):
+def test_values_after_the_sample_that_fit_are_read(read):
     cells = ["1.5", "0", "-0.25", "+0.5", " 7", "0.30000000000000004", "1e-05", str(2**53), "1 234"]
     assert read(csv(*cells), ", sample_size => 1")[0][1] == [float(cell.replace(" ", "")) for cell in cells]
 
@@ -228,7 +228,7 @@ def test_later_uploads_and_copies_widen_integers(node, connection, table, tmp_pa
     ]
 
 
-def test_a_guessed_text_takes_no_column_of_numbers_from_a_later_upload(node, connection, table):
+def test_a_guessed_text_column_refuses_a_column_of_numbers_from_a_later_upload(node, connection, table):
     upload(node, table, jsonl('"word"'))
     assert "line 1, column v" in upload(node, table, jsonl("1e-07"))["error"]["message"]
     upload(node, table, jsonl("true", '"mixed"'))

@@ -1,4 +1,4 @@
-"""Tables of many blocks: every way that reads less gives DuckDB's answer, and does read less."""
+"""Tests on tables of many blocks that every scan optimization gives DuckDB's answer and really reads less."""
 
 import os
 import re
@@ -142,7 +142,7 @@ def figure(session, sql, name):
 
 
 @pytest.mark.parametrize("sql", QUERIES)
-def test_all_ways_give_the_same(session, duck, sql):
+def test_all_access_paths_give_the_same_answer(session, duck, sql):
     for closed in ("", "short_fragments", "whole_scans", "all"):
         session.execute(f"SET closed_access_paths = '{closed}'")
         assert not difference(
@@ -159,13 +159,13 @@ def test_all_ways_give_the_same(session, duck, sql):
         ("join_filters", f"SELECT n FROM {FEW} d JOIN {GROUPED.format('k')} f USING (k)"),
     ],
 )
-def test_a_path_reads_less(session, path, sql):
+def test_an_access_path_reads_fewer_rows(session, path, sql):
     assert any(figure(session, sql, "read") < ROWS / 20 for _ in polls(10))
     session.execute(f"SET closed_access_paths = '{path}'")
     assert figure(session, sql, "read") > ROWS / 2
 
 
-def test_extremes_are_read_from_the_blocks_that_have_them_unless_they_were_deleted(session):
+def test_min_and_max_read_only_the_blocks_that_hold_them_unless_those_rows_were_deleted(session):
     session.execute("CREATE TABLE ticks AS SELECT n, -n / 2.0::float8 AS x FROM generate_series(1, 600000) g(n)")
     session.execute("REFRESH TABLE ticks")
     sql = "SELECT max(n), min(x) FROM ticks"
@@ -190,7 +190,7 @@ def test_a_value_that_fails_a_condition_or_a_key_still_fails_the_statement(sessi
             session.execute(sql)
 
 
-def test_groups_that_are_named_twice_are_read_once_and_not_kept_for_the_next_statement(session):
+def test_a_grouped_with_query_used_twice_is_computed_once_per_statement(session):
     sql = TWICE + "SELECT n FROM g WHERE n = (SELECT max(n) FROM g)"
     for _ in range(2):
         assert session.execute(f"EXPLAIN ANALYZE {sql.format(0)}").fetchall()[-1][0].count("Aggregate[Partial]") == 1
@@ -200,7 +200,7 @@ def test_groups_that_are_named_twice_are_read_once_and_not_kept_for_the_next_sta
     assert figure(session, sql.format(0), "read") > 500_000
 
 
-def test_index_off_gets_none(session):
+def test_a_column_with_index_off_gets_no_column_index(session):
     assert all(figure(session, "SELECT * FROM facts WHERE hidden = 44", "read") > ROWS / 2 for _ in range(4))
 
 
@@ -224,13 +224,13 @@ def test_statistics_need_no_analyze(session):
         "SELECT count(c.x), max(a.x) FROM facts a JOIN facts b ON a.id = b.id + 1 LEFT JOIN facts c ON c.id = b.id * 2 WHERE NOT EXISTS (SELECT 1 FROM facts d WHERE d.id = a.id * 3)",
     ],
 )
-def test_a_small_limit_spills(session, duck, sql):
+def test_a_query_spills_under_a_small_memory_limit(session, duck, sql):
     session.execute(f'SET "memory.operation_limit" = {12 * 2**20}')
     assert session.execute(sql).fetchall() == duck.execute(sql).fetchall()
     assert figure(session, sql, "spilled") > 0
 
 
-def test_groups_that_are_stopped_while_they_spill_leave_no_file_and_no_turn(node, session):
+def test_an_aggregation_cancelled_while_spilling_leaves_no_files_and_blocks_no_later_query(node, session):
     def spill_files():
         return [
             link for fd in Path(f"/proc/{node.process.pid}/fd").iterdir() if "/0/tmp/" in (link := os.path.realpath(fd))
@@ -247,8 +247,8 @@ def test_groups_that_are_stopped_while_they_spill_leave_no_file_and_no_turn(node
     assert session.execute(MANY_GROUPS).fetchall() == [(ROWS - ROWS // 97, 1)]
 
 
-def test_what_a_query_took_is_given_back(tmp_path):
-    """On a node with much memory, whose allocators keep what is freed."""
+def test_the_memory_of_a_query_is_returned_to_the_system(tmp_path):
+    """Uses a node with much memory, whose allocators retain freed memory."""
     with Cluster(tmp_path, size=1, settings=("memory.limit=8gb",)) as cluster:
         (node,) = cluster.nodes
         node.sql("CREATE TABLE t AS SELECT repeat('x', 60) || n AS s FROM generate_series(1, 1500000) g(n)")
@@ -266,11 +266,11 @@ def test_what_a_query_took_is_given_back(tmp_path):
         node.sql("OPTIMIZE TABLE t")
         node.sql("SELECT max(s) FROM t")
         before = min(held_mib() for _ in polls(5))
-        # Now and then the allocator keeps it until the next large query.
+        # Sometimes the allocator retains it until the next large query.
         assert any(is_given_back() for _ in range(5))
 
 
-def test_the_engines_threads_yield_to_the_others(node):
+def test_engine_threads_run_at_a_lower_priority(node):
     node.sql(MANY_GROUPS)
     threads = Path(f"/proc/{node.process.pid}/task").iterdir()
     engines = [int(one.name) for one in threads if (one / "comm").read_text().startswith("tokio-rt")]
@@ -279,7 +279,7 @@ def test_the_engines_threads_yield_to_the_others(node):
     assert max(os.getpriority(os.PRIO_PROCESS, one) for one in engines) == min(own + limits.ENGINE_NICENESS, 19)
 
 
-def test_what_cannot_spill_names_limit_and_setting(session):
+def test_an_operator_that_cannot_spill_names_the_limit_and_its_setting(session):
     session.execute('SET "memory.operation_limit" = 2000000')
     with pytest.raises(psycopg.Error, match=r"2000000 bytes.*memory\.operation_limit"):
         session.execute("SELECT array_length(array_agg(s), 1) FROM facts")
@@ -293,7 +293,7 @@ def test_a_window_holds_no_more_rows_than_fit(session):
         session.execute(sql.format(2))
 
 
-def test_ten_large_statements_at_once_finish(node):
+def test_ten_concurrent_large_statements_finish(node):
     with ThreadPoolExecutor(10) as threads:
         answers = [answer["rows"] for answer in threads.map(node.sql, [MANY_GROUPS] * 10)]
     assert answers == [[[ROWS - ROWS // 97, 1]]] * 10
@@ -322,7 +322,7 @@ def test_explain_analyze_counts_the_rows_that_a_kernel_left_to_python(session):
 
 @pytest.fixture(scope="module")
 def lines(node, duck):
-    """A log with words in a third of its rows, in most, and in few; DuckDB has the same rows."""
+    """Create a log table, here and in DuckDB, with words that occur in a third, in most and in few of its rows."""
     words = "CASE WHEN n % 3 = 0 THEN 'error ' ELSE '' END || CASE WHEN n % 10 > 0 THEN 'usual ' ELSE '' END || 'w' || n % 4999"
     node.sql("CREATE TABLE lines (n int, k int, line text INDEX USING FULLTEXT) CLUSTERED INTO 2 SHARDS")
     duck.execute("CREATE TABLE lines (n int, k int, line text)")
@@ -349,7 +349,7 @@ def lines(node, duck):
         "SELECT * FROM lines WHERE {} ORDER BY line, n LIMIT 5",
     ],
 )
-def test_matches_are_counted_and_read_late_with_the_same_answers(session, duck, word, sql):
+def test_match_gives_the_same_answers_with_counting_and_late_materialization(session, duck, word, sql):
     wanted = duck.execute(sql.format(f"list_contains(string_split(line, ' '), '{word}')")).fetchall()
     for closed in ("", "short_fragments", "late_reading"):
         session.execute(f"SET closed_access_paths = '{closed}'")
@@ -358,5 +358,5 @@ def test_matches_are_counted_and_read_late_with_the_same_answers(session, duck, 
 
 
 @pytest.mark.usefixtures("lines")
-def test_of_the_newest_matches_only_the_winners_are_read(session):
+def test_a_top_k_query_with_match_reads_only_the_returned_rows(session):
     assert figure(session, "SELECT * FROM lines WHERE MATCH(line, 'error') ORDER BY n DESC LIMIT 5", "read") == 5

@@ -1,4 +1,4 @@
-"""Bulk requests of log records on three nodes: a row that does not fit fails alone, or is kept if the table says so."""
+"""Tests bulk inserts of log records: a conflicting row fails alone, or is kept with ``mapping.keep_conflicts``."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_a_bulk_request_writes_the_rows_that_it_can(cluster: Cluster, keeps: boo
         f'WITH ("mapping.keep_conflicts" = {keeps})'
     )
     try:
-        # Without the row that has no object the parameter has a type, and the request takes another path.
+        # Without the non-object row, the parameter has a type and the request takes a different code path.
         for node, ids in ((first, [0, 1, 2, 3, 4]), (second, [0, 1, 3, 4])):
             results = node.sql("INSERT INTO records VALUES (?, ?)", bulk_args=[[i, OBJECTS[i]] for i in ids])["results"]
             assert [i for i, result in zip(ids, results, strict=True) if result["rowcount"] == 1] == written

@@ -39,12 +39,12 @@ def test_the_statements_of_a_page_run(node, page):
             connection.execute(statement)
 
 
-def test_the_reference_is_that_of_this_code(node):
+def test_the_generated_reference_is_up_to_date(node):
     for name, text in pages(node).items():
         assert (DIRECTORY / name).read_text() == text, "make reference"
 
 
-def test_links_lead_somewhere():
+def test_documentation_links_are_not_broken():
     docs, broken = DIRECTORY.parent, []
     for page in (*docs.parent.glob("*.md"), *docs.rglob("*.md")):
         for path, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", page.read_text()):

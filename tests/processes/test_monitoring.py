@@ -93,7 +93,7 @@ def test_the_dashboard_and_the_manual_name_metrics_that_exist(node):
         assert set() < named <= {name.split()[0] for name in metrics(node)}
 
 
-def test_metrics_need_a_right(node):
+def test_metrics_need_a_privilege(node):
     login = {"authorization": "Basic " + base64.b64encode(b"ann:open sesame").decode()}
     assert request(node, "GET", "/metrics", **login)[0] == 403
     node.sql("GRANT DQL ON TABLE sys.nodes TO ann")
@@ -142,7 +142,7 @@ def test_at_a_terminal_the_shell_goes_on_after_an_error(node):
     assert re.search(r"4444.*doc +t", done.stdout, re.DOTALL), done
 
 
-def test_wait_tells_how_far_it_is_and_why_it_gave_up(node):
+def test_wait_reports_its_progress_and_why_it_gave_up(node):
     node.sql("CREATE TABLE short (a int) WITH (number_of_replicas = 2)")
     done = command("wait", "--url", node.url, "--timeout", "4")
     assert done.returncode == 1
@@ -151,7 +151,7 @@ def test_wait_tells_how_far_it_is_and_why_it_gave_up(node):
     assert command("wait", "--url", node.url).returncode == 0
 
 
-def test_a_terminal_gets_a_bar(monkeypatch, capsys):
+def test_a_terminal_gets_a_progress_bar(monkeypatch, capsys):
     monkeypatch.setattr(limits, "PROGRESS_AFTER_S", 0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     with contextlib.closing(Progress()) as progress:

@@ -60,7 +60,7 @@ def _fill(node: Node) -> None:
 
 
 def _newcomer(cluster: Cluster, directory: Path, name: str) -> Node:
-    """A node that knows the cluster's name and one member."""
+    """Return a new node that is configured with the cluster's name and one member as its seed."""
     made = Cluster(directory, 1).nodes[0]
     keep = [s for s in made.settings if s.split("=")[0] in ("http.port", "psql.port", "transport.port")]
     cluster_name = next(s for s in cluster.nodes[0].settings if s.startswith("cluster.name"))
@@ -93,7 +93,7 @@ def test_adding_and_replacing_a_node(tmp_path: Path) -> None:
             second.stop()
 
 
-def test_restarting_one_node_after_the_other(tmp_path: Path) -> None:
+def test_a_rolling_restart_keeps_all_rows(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         _fill(cluster.nodes[0])
         for node in cluster.nodes:
@@ -104,7 +104,7 @@ def test_restarting_one_node_after_the_other(tmp_path: Path) -> None:
         assert cluster.nodes[1].sql("SELECT count(*) FROM t")["rows"] == [[600]]
 
 
-def test_without_a_majority_reads_go_on_and_changes_are_refused_at_once(tmp_path: Path) -> None:
+def test_without_a_majority_reads_continue_and_writes_are_refused_immediately(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         _fill(cluster.nodes[0])
         alone = cluster.nodes[0]
@@ -112,7 +112,7 @@ def test_without_a_majority_reads_go_on_and_changes_are_refused_at_once(tmp_path
             node.kill()
         _wait("it notices", lambda: _ready(alone, "master") == 503)
         assert _ready(alone, "joined") == 200
-        # The last state it has seen; the master may have noticed the first death before its own.
+        # This is the last state that it saw. The master may have noticed the first death before its own.
         assert alone.sql("SELECT name FROM sys.nodes")["rowcount"] in (2, 3)
         own = alone.sql("SELECT a FROM t WHERE a = 1")["rows"] if _holds(alone, 1) else [[1]]
         assert own == [[1]]
@@ -133,7 +133,7 @@ def _holds(node: Node, key: int) -> bool:
         return False
 
 
-def test_one_survivor_leads_a_new_cluster_and_another_joins_it(tmp_path: Path) -> None:
+def test_one_survivor_bootstraps_a_new_cluster_and_another_joins_it(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         _fill(cluster.nodes[0])
         cluster.nodes[0].sql("ALTER TABLE t SET (number_of_replicas = 0)")
@@ -158,7 +158,10 @@ def test_one_survivor_leads_a_new_cluster_and_another_joins_it(tmp_path: Path) -
 
 
 def _kill_together(lost: list[Node], survivors: list[Node]) -> None:
-    """At the same moment for all who see it: a master that sees them go one by one makes the others do without their votes."""
+    """Kill nodes simultaneously as seen by all others.
+
+    A master that saw them fail one by one would remove them from the voting configuration.
+    """
     for node in (*lost, *survivors):
         assert node.process is not None
         node.process.send_signal(signal.SIGSTOP)
@@ -169,13 +172,13 @@ def _kill_together(lost: list[Node], survivors: list[Node]) -> None:
         node.process.send_signal(signal.SIGCONT)
 
 
-def test_survivors_go_on_with_themselves_as_voters(tmp_path: Path) -> None:
+def test_survivors_form_a_new_voting_configuration_from_a_peers_file(tmp_path: Path) -> None:
     with Cluster(tmp_path, 5) as cluster:
         survivors = cluster.nodes[:2]
         _kill_together(cluster.nodes[2:], survivors)
         for node in survivors:
             node.stop()
-            # As on other machines: nothing but the file says where they are.
+            # As if they had moved to other machines: only the file has their addresses.
             (node.transport_port,) = free_ports(1)
             kept = (s for s in node.settings if not s.startswith(("discovery.seed_hosts", "transport.port")))
             node.settings = (*kept, f"transport.port={node.transport_port}")

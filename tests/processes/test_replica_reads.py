@@ -1,4 +1,4 @@
-"""Searches read replicas, too: they see what was refreshed on every node, and none fails when a node is lost."""
+"""Tests that queries on replicas see all refreshed rows, and that none fails when a node is lost."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_every_node_sees_what_was_refreshed(cluster: Cluster) -> None:
         assert all(other.name not in held for other in cluster.nodes if other is not node), held
 
 
-def test_searches_go_on_while_a_node_is_lost(tmp_path: Path) -> None:
+def test_queries_continue_while_a_node_is_lost(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first, second, third = cluster.nodes
         first.sql("CREATE TABLE t (id INTEGER PRIMARY KEY) CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 1)")
@@ -49,7 +49,7 @@ def test_searches_go_on_while_a_node_is_lost(tmp_path: Path) -> None:
             while not is_over.is_set():
                 try:
                     rows = node.sql(queries[counted[number] % 2], timeout_s=20)["rows"]
-                except Exception as error:  # each is a finding, told below
+                except Exception as error:  # every failure is reported below
                     rows = error
                 counted[number] += 1
                 if rows != [[1000, 500500]]:
@@ -75,7 +75,7 @@ def test_searches_go_on_while_a_node_is_lost(tmp_path: Path) -> None:
 
 
 def _check_damaged_copies(node: Node) -> None:
-    """A table whose copies here are damaged is read elsewhere, and gets new copies."""
+    """Check that a table with damaged local shard copies is read from other nodes and gets new copies."""
     node.sql("CREATE TABLE damaged (n INTEGER) CLUSTERED INTO 2 SHARDS WITH (number_of_replicas = 2)")
     node.sql("INSERT INTO damaged SELECT * FROM generate_series(1, 1000)")
     node.sql("OPTIMIZE TABLE damaged")

@@ -1,4 +1,4 @@
-"""Old rows and partitions go by the master's schedule, and no others."""
+"""Tests that the master's retention schedule removes expired rows and partitions, and nothing else."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def insert(node, *ages):
 
 
 @pytest.mark.parametrize("partitions", ["", "PARTITIONED BY (ts)", "PARTITIONED BY (hour)"])
-def test_rows_go_when_they_are_too_old(node, partitions):
+def test_expired_rows_are_deleted(node, partitions):
     node.sql(
         "CREATE TABLE aging (age INT, ts TIMESTAMPTZ, hour AS extract(hour FROM ts)) CLUSTERED INTO 1 SHARDS "
         f"{partitions} WITH ({KEEP})"
@@ -39,7 +39,7 @@ def test_rows_go_when_they_are_too_old(node, partitions):
     wait_for(node, "SELECT age FROM aging ORDER BY age", [[-5], [29], [None]])
 
 
-def test_a_partition_stays_until_all_its_rows_are_too_old_and_while_it_is_held(node, cluster):
+def test_a_partition_is_kept_until_all_its_rows_expire_and_while_it_is_read_only(node, cluster):
     origin = round(time.time() * 1000) - 1000 * DAY_MS
     node.sql(
         f"CREATE TABLE aging (age INT, ts TIMESTAMPTZ, part AS date_bin('20 days'::interval, ts, {origin})) "

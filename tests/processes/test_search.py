@@ -1,7 +1,7 @@
-"""Full-text search end to end: every answer of MATCH against one found by splitting texts in Python.
+"""Tests full-text search end to end, comparing every MATCH with a result computed by splitting strings in Python.
 
-Texts are words of a small vocabulary with blanks between, so that the standard analyzer and ``str.split`` agree. Each question
-is asked of tables of one and of five shards, over HTTP and PostgreSQL.
+The texts are space-separated words from a small vocabulary, so that the standard analyzer and ``str.split`` agree. Each
+query runs on tables of one and five shards, over HTTP and PostgreSQL.
 """
 
 from __future__ import annotations
@@ -176,11 +176,13 @@ SEARCHES = [condition for condition, _ in QUESTIONS if "MATCH(" in condition]
 
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize("condition", SEARCHES)
-def test_the_best_rows_are_the_first_of_all_rows_by_score(searched: Cluster, table: str, condition: str) -> None:
-    # Some handlers have all shards of a table and some have none.
+def test_top_k_by_score_equals_a_prefix_of_all_rows_sorted_by_score(
+    searched: Cluster, table: str, condition: str
+) -> None:
+    # Some handler nodes hold all shards of a table, and some hold none.
     node = searched.nodes[len(condition) % 3]
     everything = f"SELECT id, _score FROM {table} WHERE {condition}"
-    # A merge in the background forgets deleted rows, and with them their part in the scores: then all is asked again.
+    # A background merge drops deleted rows, which changes the scores. In that case, run all queries again.
     scores: dict[int, float] = {}
     answers: list[tuple[int, int, list[list[Any]], list[list[Any]]]] = []
     for _ in range(5):
@@ -210,7 +212,7 @@ def test_scores_are_one_without_a_match_and_grow_with_boosts(searched: Cluster) 
 
 
 @pytest.mark.parametrize("table", TABLES)
-def test_parameters_over_postgres_are_those_over_http(searched: Cluster, table: str) -> None:
+def test_parameters_give_the_same_results_over_postgres_and_http(searched: Cluster, table: str) -> None:
     expected = [row.id for row in TEXTS if B in row.words("body")]
     text = f"SELECT id FROM {table} WHERE MATCH(body, {{}}) ORDER BY id LIMIT {{}}"
     for node in searched.nodes:
@@ -219,7 +221,7 @@ def test_parameters_over_postgres_are_those_over_http(searched: Cluster, table: 
         address = f"host=127.0.0.1 port={node.psql_port} user=crate dbname=doc"
         with psycopg.connect(address, autocommit=True) as connection:
             for word in (B, C, B, "nosuchword", B):
-                # The same statement again and again: from the fifth time on psycopg prepares it.
+                # Repeat the same statement: psycopg prepares it from the fifth execution on.
                 found = connection.execute(text.format("%s", "%s"), [word, 1_000], prepare=True).fetchall()
                 assert [number for (number,) in found] == [row.id for row in TEXTS if word in row.words("body")]
             best = f"SELECT id, _score FROM {table} WHERE MATCH(body, %s) ORDER BY _score DESC LIMIT %s"
@@ -306,7 +308,7 @@ def test_update_and_delete_find_their_rows_by_match(cluster: Cluster) -> None:
     node.sql("DROP TABLE search_changed")
 
 
-def test_analyzers_are_made_used_kept_and_dropped(cluster: Cluster) -> None:
+def test_analyzers_are_created_used_kept_by_tables_and_dropped(cluster: Cluster) -> None:
     node, other = cluster.nodes[0], cluster.nodes[2]
     node.sql(
         "CREATE ANALYZER search_cut (TOKENIZER c WITH (type = 'pattern', pattern = '-'), TOKEN_FILTERS (lowercase))"
@@ -317,7 +319,7 @@ def test_analyzers_are_made_used_kept_and_dropped(cluster: Cluster) -> None:
     for table in ("search_cut_one", "search_cut_two"):
         node.sql(f"INSERT INTO {table} VALUES ('One two-THREE')")
         node.sql(f"REFRESH TABLE {table}")
-    # The table keeps the analyzer it was made with.
+    # The table keeps the analyzer that it was created with.
     assert other.sql("SELECT a FROM search_cut_one WHERE MATCH(a, 'three')")["rowcount"] == 1
     assert other.sql("SELECT a FROM search_cut_one WHERE MATCH(a, 'two')")["rowcount"] == 0
     assert other.sql("SELECT a FROM search_cut_two WHERE MATCH(a, 'three')")["rowcount"] == 0

@@ -44,7 +44,7 @@ def wait_same(publisher, subscriber, table):
     wait_for(subscriber, query, publisher.sql(query)["rows"])
 
 
-def test_the_guide_does_what_it_says(nodes):
+def test_the_steps_of_the_guide_work(nodes):
     publisher, subscriber = nodes
     publishing, subscribing, taking_over = sql_blocks("operations/logical-replication.md")
     for statement in (*publishing, "INSERT INTO orders VALUES (7, 1.5)"):
@@ -65,7 +65,7 @@ def test_the_guide_does_what_it_says(nodes):
     wait_for(subscriber, "SELECT id FROM orders ORDER BY id", [[1], [7]])
 
 
-def test_rows_columns_partitions_and_tables_are_followed(nodes):
+def test_rows_columns_partitions_and_tables_are_replicated(nodes):
     publisher, subscriber = nodes
     publisher.sql("CREATE TABLE t (id INT PRIMARY KEY, o OBJECT, s TEXT) WITH (column_policy = 'dynamic')")
     publisher.sql("INSERT INTO t (id, s) VALUES (?, ?)", bulk_args=[[n, os.urandom(99).hex()] for n in range(500)])
@@ -104,7 +104,7 @@ def test_rows_columns_partitions_and_tables_are_followed(nodes):
     assert subscriber.sql("DELETE FROM t WHERE id = 1")["rowcount"] == 1
 
 
-def test_blob_tables_and_closed_tables_do_not_keep_the_others_from_being_followed(nodes):
+def test_blob_tables_and_closed_tables_do_not_stop_the_replication_of_others(nodes):
     publisher, subscriber = nodes
     publisher.sql("CREATE BLOB TABLE images CLUSTERED INTO 1 SHARDS")
     for name in ("t", "shut"):
@@ -169,8 +169,8 @@ def test_a_subscription_that_cannot_work_is_refused_and_leaves_nothing(nodes):
         publisher.sql("READ PUBLICATION 'x'")
 
 
-def test_copying_goes_on_where_it_was_when_nodes_of_either_cluster_die(nodes, tmp_path):
-    """The cluster of three subscribes and publishes again."""
+def test_replication_resumes_when_nodes_of_either_cluster_die(nodes, tmp_path):
+    """The three-node cluster in the middle both subscribes and republishes."""
     origin, last = nodes
     origin.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 3 SHARDS")
     origin.sql("CREATE PUBLICATION p FOR TABLE t")

@@ -1,11 +1,16 @@
-"""Data directories that earlier versions wrote open whole, and their tables get the replicas that they ask for.
+"""Tests that data directories of earlier versions open completely, and that their tables get their replicas.
 
-``nodes_1`` is a single node of format 1; ``nodes_2`` are three nodes whose logs and manifests know primary terms and names of
-writes; of ``nodes_3`` the primary of table ``t`` has flushed five rows that were in flight: its replica lacks them, and its manifest has a
-``local_checkpoint`` lower than ``max_seq_no``. ``nodes_4`` is a single node with a resized and published table, retention, sequences and
-PostgreSQL's types; ``nodes_5`` is one with a disabled subscription, and its repository; ``nodes_6`` has what CREATE TYPE,
-FUNCTION, SERVER and BLOB TABLE make, and an index of vectors; ``nodes_7`` has sketches of distinct values. ``nodes_8`` marks its guessed
-types, has integers of widened columns in a segment and in its translog, and keeps conflicting values. All were killed.
+All fixtures were made by killing the nodes.
+- ``nodes_1``: a single node of format 1.
+- ``nodes_2``: three nodes whose translogs and manifests have primary terms and request ids.
+- ``nodes_3``: the primary of table ``t`` has flushed five in-flight rows that its replica lacks, so its manifest has a
+  ``local_checkpoint`` below ``max_seq_no``.
+- ``nodes_4``: a single node with a resized and published table, retention, sequences and PostgreSQL's types.
+- ``nodes_5``: a single node with a disabled subscription, and its repository.
+- ``nodes_6``: objects from CREATE TYPE, FUNCTION, SERVER and BLOB TABLE, and a vector index.
+- ``nodes_7``: sketches of distinct values.
+- ``nodes_8``: marked guessed types, integers of widened columns in a segment and in the translog, and kept conflicting
+  values.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ FIXTURES = Path(__file__).parent / "fixtures"
 
 
 def _cluster_of(archive: Path, directory: Path) -> tuple[Cluster, int]:
-    """Three nodes, the first of which have the data; the others join them."""
+    """Return a three-node cluster whose first nodes have the archive's data, and the number of those nodes."""
     with tarfile.open(archive) as files:
         files.extractall(directory, filter="data")
     old = len(list(directory.iterdir()))
@@ -50,7 +55,7 @@ def _check(node: Node) -> None:
 
 
 @pytest.mark.parametrize("archive", ["nodes_1", "nodes_2"])
-def test_what_an_earlier_version_wrote_is_all_there(tmp_path: Path, archive: str) -> None:
+def test_all_data_of_an_earlier_version_is_readable(tmp_path: Path, archive: str) -> None:
     cluster, old = _cluster_of(FIXTURES / f"{archive}.tar.gz", tmp_path)
     try:
         for node in cluster.nodes[:old]:
@@ -89,7 +94,7 @@ def test_flushed_rows_that_a_replica_lacks_are_on_all_copies_or_none(tmp_path: P
         assert asked.sql(query)["rows"] == rows
 
 
-def test_resized_tables_publications_and_sequences_are_all_there(tmp_path: Path) -> None:
+def test_resized_tables_publications_and_sequences_survive_an_upgrade(tmp_path: Path) -> None:
     cluster, _ = _cluster_of(FIXTURES / "nodes_4.tar.gz", tmp_path)
     del cluster.nodes[1:]
     with cluster:
@@ -99,13 +104,13 @@ def test_resized_tables_publications_and_sequences_are_all_there(tmp_path: Path)
         rows = [[n, "\\xff", "01:00:00", "::1", "[ 1]", str(n) if n < 10 else "{}"] for n in range(4, 11)]
         assert node.sql("SELECT * FROM t ORDER BY id")["rows"] == rows
         assert node.sql("SELECT pubname, tablename FROM pg_publication_tables")["rows"] == [["p", "t"]]
-        # Behind the ranges of 32 that the node had reserved.
+        # These follow the ranges of 32 values that the node had reserved.
         assert node.sql("SELECT nextval('s'), nextval('t_id_seq')")["rows"] == [[38, 43]]
         assert node.sql("SELECT count(*), obj_description('t'::regclass) FROM parts")["rows"] == [[2, "all new types"]]
         assert "retention.period" in node.sql("SHOW CREATE TABLE parts")["rows"][0][0]
 
 
-def test_a_repository_is_restored_from_and_a_subscription_is_kept(tmp_path: Path) -> None:
+def test_a_repository_and_a_subscription_survive_an_upgrade(tmp_path: Path) -> None:
     cluster, _ = _cluster_of(FIXTURES / "nodes_5.tar.gz", tmp_path)
     del cluster.nodes[1:]
     (node,) = cluster.nodes
@@ -119,7 +124,7 @@ def test_a_repository_is_restored_from_and_a_subscription_is_kept(tmp_path: Path
         assert node.sql("SELECT id FROM mirrored ORDER BY id")["rows"] == [[1], [2]]
 
 
-def test_types_functions_servers_blobs_and_vector_indexes_are_all_there(tmp_path: Path) -> None:
+def test_types_functions_servers_blobs_and_vector_indexes_survive_an_upgrade(tmp_path: Path) -> None:
     cluster, _ = _cluster_of(FIXTURES / "nodes_6.tar.gz", tmp_path)
     del cluster.nodes[1:]
     (node,) = cluster.nodes
@@ -133,7 +138,7 @@ def test_types_functions_servers_blobs_and_vector_indexes_are_all_there(tmp_path
 
 
 def test_stored_sketches_are_counted_together_with_new_ones(tmp_path: Path) -> None:
-    """The same values once more are no new ones, unless the hash has changed."""
+    """Inserting the same values again adds no distinct values, unless the hash function has changed."""
     cluster, _ = _cluster_of(FIXTURES / "nodes_7.tar.gz", tmp_path)
     del cluster.nodes[1:]
     (node,) = cluster.nodes

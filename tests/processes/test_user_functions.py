@@ -1,4 +1,4 @@
-"""Functions of one's own on three nodes: what they give, and that one that misbehaves ends its statement only."""
+"""Tests user-defined functions on three nodes: their results, and that a misbehaving one fails only its statement."""
 
 import socket
 
@@ -55,7 +55,7 @@ def test_an_aggregate_gets_the_values_of_its_group_from_all_nodes(node, source):
     assert found["rows"] == [[0, 6], [1, 9], [2, 6]]
 
 
-def test_objects_and_arrays_go_both_ways(node):
+def test_objects_and_arrays_work_as_arguments_and_results(node):
     define(node, "wrap(object, array(text)) RETURNS object", "function wrap(o, a) { return {n: o.x + a.length, a} }")
     assert node.sql("SELECT own.wrap({x = 1}, ['ä', NULL])")["rows"] == [[{"n": 3, "a": ["ä", None]}]]
     listed = "SELECT pg_get_function_result(oid) FROM pg_proc WHERE proname = 'wrap'"
@@ -79,7 +79,7 @@ def test_objects_and_arrays_go_both_ways(node):
         ("def bad(x):\n while True: pass", "limit of 10 s"),
     ],
 )
-def test_a_function_that_misbehaves_ends_its_statement_only(node, source, said):
+def test_a_misbehaving_function_fails_only_its_statement(node, source, said):
     define(node, "bad(integer) RETURNS integer", source)
     with pytest.raises(SqlError, match=said):
         node.sql("SELECT own.bad(id) FROM own.t WHERE id = 7")
@@ -106,6 +106,6 @@ def test_a_function_has_no_files_sockets_or_processes(node, tmp_path):
     assert node.sql("SELECT own.reach()")["rows"] == [["-1"]]
 
 
-def test_a_source_without_the_function_is_refused_at_once(node):
+def test_a_source_that_lacks_the_function_is_refused_at_creation(node):
     with pytest.raises(SqlError, match="defines no function named"):
         define(node, "named() RETURNS text", "function other() {}")

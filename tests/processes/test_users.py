@@ -1,4 +1,4 @@
-"""Users on a real cluster: rights count on every node at once, also for statements that are prepared, and catalogs show no more."""
+"""Tests that privileges apply promptly on every node, to prepared statements and catalog tables too."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PASSWORD = "correct horse"
 
 @pytest.fixture
 def ann(cluster: Cluster) -> Iterator[Cluster]:
-    """The cluster with a table, a view of another one, and a user who may do nothing."""
+    """Yield the cluster with a table, a view over another table, and a user without privileges."""
     first = cluster.nodes[0]
     first.sql("CREATE USER ann WITH (password = ?, search_path = 'hers')", [PASSWORD])
     first.sql("CREATE TABLE hers.notes (id INTEGER PRIMARY KEY, t TEXT)")
@@ -37,7 +37,7 @@ def _connect(node: Node, **options: Any) -> psycopg.Connection[Any]:
     )
 
 
-def test_rights_count_everywhere_at_once(ann: Cluster) -> None:
+def test_privilege_changes_take_effect_on_every_node(ann: Cluster) -> None:
     first, second, third = ann.nodes
     with _connect(second, prepare_threshold=0) as connection:
 

@@ -1,4 +1,4 @@
-"""Values at the edges of their types come back as they went in: over HTTP and PostgreSQL, read by key, by scan, RETURNING."""
+"""Tests that extreme values round-trip over HTTP and PostgreSQL, when read by key, by scan and by RETURNING."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from demo.processes import Cluster, Node
 
 COLUMNS = "d, r, t, ts, b, n, i, dt, bo"
-#: As JSON has them: what is no JSON number is a text.
+#: The rows in their JSON form, in which a value that is not a JSON number is a string.
 ROWS: dict[int, list[Any]] = {
     1: [
         "NaN",
@@ -61,7 +61,7 @@ def assert_same(found: list[Any], wanted: list[Any]) -> None:
             assert json.dumps(got) == json.dumps(value), "as texts, so that -0.0 is not 0.0"
 
 
-def test_http_gives_them_by_key_by_scan_and_by_returning(node: Node) -> None:
+def test_http_returns_extreme_values_by_key_by_scan_and_by_returning(node: Node) -> None:
     by_scan = node.sql(f"SELECT {COLUMNS} FROM edges WHERE id % 100 > 0 ORDER BY id")["rows"]
     for (key, values), row in zip(ROWS.items(), by_scan, strict=True):
         assert_same(row, values)
@@ -69,7 +69,7 @@ def test_http_gives_them_by_key_by_scan_and_by_returning(node: Node) -> None:
         assert_same(node.sql(f"UPDATE edges SET i = i WHERE id = ? RETURNING {COLUMNS}", [key])["rows"][0], values)
 
 
-def test_special_numbers_can_be_asked_for(node: Node) -> None:
+def test_special_values_can_be_used_in_filters(node: Node) -> None:
     for condition, keys in (
         ("d = 'NaN'", [1]), ("d = 'Infinity'", [2]), ("d = '-Infinity'", [3]), ("d = 0", [4]), ("d < -1e308", [3]),
         ("r = 'Infinity'", [2]), ("t = ''", [1]), ("t = ' '", [6]), ("b = 9223372036854775807", [1]), ("t IS NULL", [4]),
@@ -79,7 +79,7 @@ def test_special_numbers_can_be_asked_for(node: Node) -> None:
 
 
 @pytest.mark.parametrize("is_binary", [False, True])
-def test_postgres_gives_them_in_both_formats(node: Node, is_binary: bool) -> None:
+def test_postgres_returns_extreme_values_in_text_and_binary_format(node: Node, is_binary: bool) -> None:
     with psycopg.connect(
         host="127.0.0.1", port=node.psql_port, user="crate", dbname="doc", autocommit=True
     ) as connection:
@@ -99,9 +99,7 @@ def _text(number: float | None) -> Any:
 
 
 @pytest.mark.parametrize("where", ["id = %s", "id + 0 = %s"])
-def test_a_timestamp_that_the_binary_format_does_not_have_is_an_error_and_the_connection_goes_on(
-    node: Node, where: str
-) -> None:
+def test_a_timestamp_outside_the_binary_range_is_an_error_and_the_connection_survives(node: Node, where: str) -> None:
     with psycopg.connect(
         host="127.0.0.1", port=node.psql_port, user="crate", dbname="doc", autocommit=True
     ) as connection:

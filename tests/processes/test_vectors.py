@@ -1,4 +1,4 @@
-"""knn_match against numpy: exact and by index, with filters, dead rows and other matches, on copies made from files."""
+"""Compares knn_match with numpy: exact and indexed, with filters, deleted rows and MATCH, on recovered replicas."""
 
 import numpy as np
 import pyarrow as pa
@@ -50,7 +50,7 @@ def test_the_nearest_of_the_rows_that_pass_the_filter_are_found(nodes, every):
     assert hits >= 88
 
 
-def test_it_is_a_condition_like_others(nodes):
+def test_knn_match_combines_with_other_conditions(nodes):
     def ids(condition):
         return [
             row[0]
@@ -69,6 +69,6 @@ def test_it_is_a_condition_like_others(nodes):
 @pytest.mark.parametrize(
     ("call", "said"), [("v, [1], 1", "8 finite"), ("v, [1], 0", "1 to 10000"), ("t, [1], 1", "float_vector")]
 )
-def test_what_cannot_be_searched_is_refused(nodes, call, said):
+def test_an_invalid_knn_match_is_refused(nodes, call, said):
     with pytest.raises(SqlError, match=said):
         nodes[0].sql(f"SELECT id FROM points WHERE knn_match({call})")

@@ -1,1 +1,1 @@
-"""Makes the pages of docs/reference out of the registries; a node computes their examples."""
+"""Generates the pages of docs/reference from the registries. A node computes their examples."""

@@ -1,4 +1,4 @@
-"""The texts of the pages."""
+"""Builds the Markdown of each reference page."""
 
 import json
 import re
@@ -17,7 +17,7 @@ SCOPES = {
     "table": '`CREATE TABLE … WITH ("name" = value)`, `ALTER TABLE … SET (…)`.',
     "session": '`SET "name" = value`, or for a user `ALTER USER … SET (…)`.',
 }
-#: A type as it is written → a value, and what there is to know.
+#: An example value and a remark for each type.
 TYPES = {
     "boolean": ("true", ""),
     "byte": ("127", "8 bits"),

@@ -1,1 +1,7 @@
-"""The analyzer: sqlglot's tree and the catalog in, frozen typed statements out; sqlglot's tree ends here."""
+"""Semantic analysis: resolves the names and types of a parsed statement against the catalog.
+
+The result is a frozen, typed statement for the planner; no later stage sees the syntax tree. Start at `analyzer.py`,
+which dispatches on the kind of statement, and `statements.py`, which defines the results. The sub-packages analyze
+expressions (`expression`), queries (`query`), writes (`dml`), schema changes (`ddl`) and administrative statements
+(`admin`).
+"""

@@ -1,10 +1,11 @@
-"""ALTER TABLE that changes what is there: columns dropped or renamed, constraints dropped, defaults, open and close.
+"""Analyzes the forms of ALTER TABLE that change existing columns or constraints, or that open or close a table.
 
-In: an AlterTableNode and the table. Out: a ChangeTable with the whole new definition. Columns are known to rows and segments by
-oid, so that a dropped column is gone at once and its values with the next merge, a renamed one keeps them, and a column added
-under an old name starts empty. Expressions in the schema are texts with names, which change here.
+The result is a ChangeTable command with the complete new definition. Rows and segments identify columns by oid. A
+dropped column therefore disappears immediately and its values go with the next merge, a renamed column keeps its
+values, and a column that is added under an old name starts empty. Expressions in the schema are stored as SQL text with
+column names, so a rename rewrites them.
 
-Parts of objects are kept under their names in the values; they can be neither dropped nor renamed yet. Words of the errors:
+Sub-columns are stored by name inside the object values, so they cannot be dropped or renamed yet. Error messages follow
 CrateDB's ``AlterTableDropColumnAnalyzer`` and ``AlterTableRenameColumnAnalyzer``.
 """
 
@@ -34,14 +35,14 @@ replace = msgspec.structs.replace
 
 
 def change_table(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> Command:
-    """The command of an ALTER TABLE that changes the definition as a whole."""
+    """Return the ChangeTable command for an ALTER TABLE that replaces the table's whole definition."""
     match node.action:
         case "drop":
             changed = _dropped(node, table)
         case "rename_column":
             changed = _renamed(table, *node.paths)
         case "drop_constraint":
-            # A constraint that is not enforced is not kept either.
+            # Unenforced constraints are not stored, so a session that accepts them may drop a name that does not exist.
             changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
         case "drop_not_null":
             column = column_at(table, node.paths[0])
@@ -94,7 +95,7 @@ def _dropped(node: statement_tree.AlterTableNode, table: TableDefinition) -> Tab
 
 
 def _check_droppable(table: TableDefinition, name: str, dropped: list[str]) -> None:
-    """Raises UnsupportedFeature if something that stays needs the column."""
+    """Raise UnsupportedFeature if a key, index, generated column or constraint that remains depends on the column."""
     if any(split_path(key)[0] == name for key in table.primary_key):
         raise UnsupportedFeature(f"Dropping column: {name} which is part of the PRIMARY KEY is not allowed")
     if table.clustered_by is not None and split_path(table.clustered_by)[0] == name:
@@ -115,7 +116,7 @@ def _check_droppable(table: TableDefinition, name: str, dropped: list[str]) -> N
             )
     for check in table.checks:
         named = names_in(check.sql)
-        # A constraint of this column alone goes with it.
+        # A constraint that refers only to dropped columns is dropped with them.
         if name in named and not named <= set(dropped):
             raise UnsupportedFeature(
                 f"Dropping column: {name} which is used in CHECK CONSTRAINT: {check.name} is not allowed"
@@ -123,7 +124,7 @@ def _check_droppable(table: TableDefinition, name: str, dropped: list[str]) -> N
 
 
 def _is_of_part(index: IndexDefinition, columns: set[str]) -> bool:
-    """Whether the index belongs to a part of one of the columns (its name is the part's path)."""
+    """Return True if the index is on a sub-column of one of the columns. Such an index is named by that path."""
     base, path = split_path(index.name)
     return bool(path) and base in columns
 
@@ -162,6 +163,8 @@ def _renamed(table: TableDefinition, old: tuple[str, ...], new: tuple[str, ...])
 
 
 def _with_name(table: TableDefinition, old: str, new: str) -> TableDefinition:
+    """Return the definition with a column renamed everywhere: in keys, indexes and stored expressions too."""
+
     def moved(path: str) -> str:
         base, keys = split_path(path)
         return part_path(new, *keys) if base == old else path
@@ -201,7 +204,7 @@ def _moved_index(index: IndexDefinition, moved: Callable[[str], str]) -> IndexDe
 def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
     (name,) = node.names
     if node.if_exists and table.primary_key and name == primary_key_name(table):
-        raise UnsupportedFeature("A primary key cannot be dropped: it places the rows")
+        raise UnsupportedFeature("A primary key cannot be dropped: it determines the shard of each row")
     left = tuple(check for check in table.checks if check.name != name)
     if len(left) == len(table.checks) and not node.if_exists:
         names = ", ".join(check.name for check in table.checks)
@@ -210,6 +213,7 @@ def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinit
 
 
 def _with_default(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
+    """Return the definition after SET DEFAULT or DROP DEFAULT."""
     (path,) = node.paths
     shown = part_path(path[0], *path[1:])
     if not _exists(table, path):
@@ -225,7 +229,7 @@ def _with_default(context: Context, node: statement_tree.AlterTableNode, table: 
 
 
 def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition:
-    """Raises ColumnUnknown; UnsupportedFeature for a part of an object."""
+    """Return the top-level column at the path. Raise ColumnUnknown, or UnsupportedFeature for a sub-column."""
     column = table.column(path[0])
     if column is None:
         raise unknown_column(path[0], (column.name for column in table.columns))
@@ -235,10 +239,12 @@ def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition
 
 
 def with_column(table: TableDefinition, changed: ColumnDefinition) -> TableDefinition:
+    """Return the definition with ``changed`` in place of the column that has the same oid."""
     return replace(table, columns=tuple(changed if known.oid == changed.oid else known for known in table.columns))
 
 
 def _widened(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
+    """Return the column with the new type. Raise UnsupportedFeature for any change but a longer varchar."""
     old = column.type
     is_longer = new.length is None or (old.length is not None and old.length <= new.length)
     if old != new and not (old.kind == new.kind == "text" and is_longer):
@@ -250,7 +256,9 @@ def _widened(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
 
 
 def add_constraint(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> ConstraintPlan:
-    """ADD CHECK and SET NOT NULL."""
+    """Return the plan for ADD CHECK or SET NOT NULL, with the condition to verify and the SQL that
+    undoes the change.
+    """
     if node.check is None:
         column = column_at(table, node.paths[0])
         changed, name = with_column(table, replace(column, is_nullable=False)), quoted_name(column.name)

@@ -1,6 +1,6 @@
-"""ALTER TABLE: settings, the table's name, new columns; what changes columns that are there is in ``alter_columns``.
+"""Analyzes ALTER TABLE into a command for the master.
 
-In: an AlterTableNode. Out: the command for the master.
+This module handles settings, renaming, rerouting and new columns. Changes to existing columns are in ``alter_columns``.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ from cratepy.sql.parse import statement_tree
 def alter_table(
     context: Context, node: statement_tree.AlterTableNode
 ) -> Command | ResizePlan | ConstraintPlan | NoOperationPlan:
-    """The command of an ALTER TABLE, or the plan of one that has to copy or check rows."""
+    """Return the command for an ALTER TABLE, or a plan if it has to copy rows, check rows or do nothing."""
     if node.if_table_exists and context.catalog.find(node.name) is None:
         return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
     if node.action == "owner":
-        return NoOperationPlan(notice="OWNER TO does nothing: rights are given by GRANT")
+        return NoOperationPlan(notice="OWNER TO has no effect: use GRANT to give privileges")
     if node.action == "rename":
         if node.partition:
             raise UnsupportedFeature("Renaming a single partition is not supported")
@@ -64,7 +64,7 @@ def alter_table(
     )
     partition = partition_uuid(context, table, node.partition) if node.partition else ""
     if partition and node.action not in ("set", "reset", "open", "close", "reroute"):
-        raise UnsupportedFeature("Columns and constraints are those of the whole table: PARTITION cannot be used here")
+        raise UnsupportedFeature("PARTITION cannot be used here: columns and constraints belong to the whole table")
     match node.action:
         case "add":
             new = (
@@ -91,6 +91,7 @@ def alter_table(
 def _change_settings(
     context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, partition: str
 ) -> AlterTableSettings | ResizePlan:
+    """Return the command for SET or RESET, or a resize plan if existing shards have to change in number."""
     timeout_ms = None
     for name, written in node.options:
         if name != "timeout":
@@ -104,9 +105,9 @@ def _change_settings(
     for name in settings:
         check_changeable(name, table)
         if (partition or node.is_only) and name.startswith("retention."):
-            raise SQLParseError(f'"{name}" holds for a whole table; "blocks.read_only" keeps a single partition')
+            raise SQLParseError(f'"{name}" applies to a whole table; use "blocks.read_only" to keep a single partition')
     if KEEP_CONFLICTS in settings and (partition or node.is_only):
-        raise SQLParseError(f'"{KEEP_CONFLICTS}" holds for a whole table')
+        raise SQLParseError(f'"{KEEP_CONFLICTS}" applies to a whole table')
     if KEEP_CONFLICTS in node.names and may_hold_conflicts(table):
         settings[KEEP_CONFLICTS] = False
     command = AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)
@@ -150,7 +151,7 @@ def _reroute(
 
 
 def _operation(action: str, settings: Sequence[str]) -> str:
-    """What the blocks of a table call this ALTER."""
+    """Return the operation name under which this ALTER TABLE action is checked against table blocks."""
     if action not in ("set", "reset"):
         return "ALTER ALLOCATION" if action == "reroute" else "ALTER"
     if all(name.startswith("blocks.") for name in settings):
@@ -180,7 +181,7 @@ def _rename(context: Context, node: statement_tree.AlterTableNode) -> Command:
 
 
 def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTables:
-    """The command of an ALTER CLUSTER SWAP TABLE."""
+    """Return the command for ALTER CLUSTER SWAP TABLE."""
     drops_source, active = False, ""
     for name, value in node.options:
         match name:
@@ -217,7 +218,7 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
                 raise UnsupportedFeature(f"Constraints on parts of object columns cannot be added: {shown}")
             known = changed.get(name) or table.column(name)
             if known is None:
-                # The object is made with its first part, as in CrateDB.
+                # As in CrateDB, adding the first sub-column creates the object column.
                 check_column_name(name)
                 known = ColumnDefinition(oid=0, name=name, type=object_of(()))
             changed[name] = _with_part(context, known, written)
@@ -243,7 +244,10 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
 def _generated(
     context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, columns: list[ColumnDefinition]
 ) -> list[ColumnDefinition]:
-    """The new columns with their generated expressions. That the table is empty is known only where the rows are."""
+    """Return the new columns with their generated expressions analyzed.
+
+    That the table is empty is not checked here, because only the nodes that hold its rows know that.
+    """
     if all(written.generated is None for written in node.columns):
         return columns
     grown = with_generated(context, _grown_by(table, columns), node.columns)
@@ -251,7 +255,7 @@ def _generated(
 
 
 def _grown_by(table: TableDefinition, columns: list[ColumnDefinition]) -> TableDefinition:
-    """The table with the columns; they have ids of their own until the master gives them oids."""
+    """Return the definition with the columns appended. They get temporary ids until the master assigns their oids."""
     numbered = [msgspec.structs.replace(column, oid=NEW_COLUMN_IDS + i) for i, column in enumerate(columns)]
     return msgspec.structs.replace(table, columns=(*table.columns, *numbered))
 
@@ -259,6 +263,7 @@ def _grown_by(table: TableDefinition, columns: list[ColumnDefinition]) -> TableD
 def _checks_of_new(
     context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, columns: list[ColumnDefinition]
 ) -> tuple[CheckConstraint, ...]:
+    """Return the CHECK constraints that are declared on the added columns."""
     written = [(part_path(column.name, *column.path), *check) for column in node.columns for check in column.checks]
     if not written:
         return ()
@@ -271,12 +276,13 @@ def _checks_of_new(
 
 
 def _with_part(context: Context, column: ColumnDefinition, written: statement_tree.ColumnDef) -> ColumnDefinition:
-    """The object column with one more part at ``o['a']['b']``."""
+    """Return the object column with one more sub-column, at a path such as ``o['a']['b']``."""
     new_type = table_definitions.written_type(context, written)
     return msgspec.structs.replace(column, type=_grown(column.type, written.path, Field(written.path[-1], new_type)))
 
 
 def _grown(kind: DataType, path: tuple[str, ...], part: Field) -> DataType:
+    """Return the object (or array of objects) type with a field added at ``path``, creating objects on the way."""
     if kind.kind == "array":
         assert kind.element is not None
         return array_of(_grown(kind.element, path, part))

@@ -1,7 +1,8 @@
-"""The analyzer's front door: a parsed statement and the catalog in, an analyzed statement out.
+"""Entry point of the analyzer: turns a parsed statement into an analyzed one, using the catalog.
 
-Pure and synchronous. Parameters without a given type take the one their place wants; if one was used before its type was
-known, the statement is analyzed a second time with what the first pass found. What nobody knows is text.
+Analysis is pure and synchronous. A parameter without a declared type takes the type that its context requires. If a
+parameter was used before its type was known, the statement is analyzed a second time with the types from the first
+pass. A parameter whose type cannot be inferred is text.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
 
-#: Bytes that a client sends are read as UTF-8 where the statement has no use for ``bytea``.
+#: Parameters that the client sends as ``bytea`` are read as UTF-8 text if the statement fails to analyze with
+#: ``bytea``.
 _AS_TEXT: Final[dict[DataType | None, DataType]] = {BYTEA: TEXT, array_of(BYTEA): array_of(TEXT)}
 
 
@@ -50,7 +52,7 @@ def analyze(
     fold: Fold,
     new_id: Callable[[], str],
 ) -> Analysis:
-    """The statement with every name resolved and every expression typed. Raises CrateErrors."""
+    """Resolve every name and type every expression of the statement. Raise a CrateError if it is invalid."""
     given: Sequence[DataType | None] = parameter_types[:PARAMETERS_MAX]
     try:
         for _ in range(2):
@@ -86,7 +88,10 @@ def analyze(
 
 
 def _refuse_hidden_types(catalog: CatalogView, declared: Sequence[DataType | None]) -> None:
-    """A client can declare a parameter's type by its oid, which no look-up of a name has checked."""
+    """Raise TypeUnknown if a parameter is declared with a user-defined type that the user may not see.
+
+    A client declares these types by oid, which bypasses the visibility check of a lookup by name.
+    """
     if catalog.access.is_superuser:
         return
     for outer in filter(None, declared):
@@ -98,7 +103,7 @@ def _refuse_hidden_types(catalog: CatalogView, declared: Sequence[DataType | Non
 def _statement(
     context: Context, node: statement_tree.Statement, parsed: ParsedStatement
 ) -> tuple[AnalyzedStatement, str]:
-    """The analyzed statement and its command tag."""
+    """Check privileges, analyze the statement according to its kind, and return it with its command tag."""
     check_rights(context, node)
     match node:
         case tree.Query():
@@ -199,13 +204,13 @@ def _statement(
 
 
 def query(context: Context, node: tree.Query) -> AnalyzedQuery:
-    """A query as a statement."""
+    """Analyze a top-level query."""
     result = analyze_query(context, node, parent=None, with_names={})
     return AnalyzedQuery(relation=result.relation, columns=result.columns, tables=tuple(context.tables))
 
 
 def _explain(context: Context, node: statement_tree.ExplainStatement, parsed: ParsedStatement) -> AnalyzedExplain:
-    from cratepy.errors import SQLParseError  # only for these refusals
+    from cratepy.errors import SQLParseError  # needed only for these errors
 
     for other, is_given in (("VERBOSE", node.is_verbose), ("COSTS", node.shows_costs)):
         if node.is_analyze and is_given:

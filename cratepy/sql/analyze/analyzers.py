@@ -1,8 +1,9 @@
-"""CREATE ANALYZER and DROP ANALYZER: the parts as written become an AnalyzerDefinition whose names are built-in kinds.
+"""Analyzes CREATE ANALYZER and DROP ANALYZER.
 
-A part is a built-in name (``lowercase``), or a name of the statement's own with ``type`` and settings. An analyzer that
-extends a custom one takes over the parts it does not give; one that extends a built-in one may only give settings.
-Errors after CrateDB's ``CreateAnalyzerAnalyzer`` and ``FulltextAnalyzerResolver``.
+The components of an analyzer (tokenizer, token filters, char filters) are resolved to built-in kinds in an
+AnalyzerDefinition. A component is either a built-in name (``lowercase``) or a custom name with a ``type`` and settings.
+An analyzer that extends a custom one inherits the components that it omits. One that extends a built-in analyzer may
+only give settings. Error messages follow CrateDB's ``CreateAnalyzerAnalyzer`` and ``FulltextAnalyzerResolver``.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from cratepy.sql.parse import statement_tree, tree
 Settings = tuple[tuple[str, str], ...]
 Part = tuple[str, Settings]
 
-#: What a part is called in errors → the built-in kinds.
+#: The built-in kinds of each component category, keyed by the category's name in error messages.
 _KINDS: Final[dict[str, Collection[str]]] = {
     "tokenizer": (*TOKENIZER_NAMES, *TOKENIZER_ALIASES),
     "token-filter": TOKEN_FILTER_NAMES,
@@ -39,7 +40,7 @@ _KINDS: Final[dict[str, Collection[str]]] = {
 
 
 def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -> CreateAnalyzer:
-    """The command. Raises SQLParseError, AnalyzerUnknown, UnsupportedFeature."""
+    """Return the command for CREATE ANALYZER. Raise SQLParseError, AnalyzerUnknown or UnsupportedFeature."""
     if node.name == "default":
         raise SQLParseError("Overriding the default analyzer is forbidden")
     if node.name in BUILTIN_ANALYZERS:
@@ -80,7 +81,7 @@ def _analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -> Anal
 
 
 def drop_analyzer(context: Context, node: statement_tree.DropAnalyzerNode) -> DropAnalyzer:
-    """The command. Raises AnalyzerUnknown."""
+    """Return the command for DROP ANALYZER. Raise AnalyzerUnknown if there is no such custom analyzer."""
     if context.catalog.analyzer(node.name) is None:
         raise AnalyzerUnknown(f"Analyzer '{node.name}' unknown")
     return DropAnalyzer(node.name)
@@ -93,7 +94,7 @@ def _parts(
 
 
 def _part(context: Context, what: str, written: statement_tree.AnalyzerPart) -> Part:
-    """(built-in kind, settings)."""
+    """Resolve a tokenizer or filter to its built-in kind and its settings."""
     settings = dict(_settings(context, written.settings))
     kind = settings.pop("type", None)
     if kind is not None:
@@ -110,7 +111,7 @@ def _settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> S
 
 
 def _text(value: Any) -> str:
-    """A setting as an AnalyzerDefinition keeps it."""
+    """Convert a setting's value to the string that an AnalyzerDefinition stores. Lists become JSON."""
     if isinstance(value, list):
         return json.dumps([_text(item) for item in value], ensure_ascii=False)
     if isinstance(value, bool):

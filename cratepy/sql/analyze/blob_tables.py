@@ -1,4 +1,8 @@
-"""CREATE BLOB TABLE. It is a table like any other, with the rows of :mod:`cratepy.server.blobs`, so blobs are replicated and recovered as rows are."""
+"""Analyzes CREATE BLOB TABLE.
+
+A blob table is an ordinary table with the row layout of :mod:`cratepy.server.blobs`, so blobs are replicated and
+recovered like any other rows.
+"""
 
 from __future__ import annotations
 

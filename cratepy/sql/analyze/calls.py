@@ -1,4 +1,4 @@
-"""Function calls: scalars, aggregates, window functions, set-returning functions."""
+"""Analyzes calls of scalar, aggregate, window and set-returning functions."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ _NULLS_FLAG: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth
 
 
 def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
-    """The call as a typed expression."""
+    """Resolve a function call of any kind and return it as a typed expression."""
     if node.name[-1] in JSON_CALLS:
         node = plain_json_call(node, a.scope)
     name = ".".join(node.name)
@@ -73,7 +73,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     match name.removeprefix("pg_catalog."), node.arguments:
         case "date_part", (tree.StringWord() as unit, moment) if registry.is_built_in(f"extract_{unit.value.lower()}"):
             return a.call(f"extract_{unit.value.lower()}", [a.analyze(moment)], node)
-        case "_rounded", (argument,):  # Of other dialects, whose casts to whole numbers round.
+        case "_rounded", (argument,):  # Emitted for other SQL dialects, whose casts to integers round.
             value = a.analyze(argument)
             if value.type == BOOLEAN:
                 return share_operands([value], lambda shared: _as_integer(shared[0]), uses=2)
@@ -95,6 +95,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
 
 
 def _as_integer(truth: Expression) -> Expression:
+    """Return a CASE expression that converts a boolean to 1, 0 or NULL."""
     branches = (Branch(truth, Literal(1, INTEGER)), Branch(negated(truth, True), Literal(0, INTEGER)))
     return Case(branches, Literal(None, INTEGER), INTEGER)
 
@@ -125,7 +126,10 @@ def _scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression
 
 
 def _refuse_unknown_elements(name: str, arguments: list[Expression]) -> None:
-    """``NULL`` and ``[]`` alone do not tell what array they are; a parameter, a column and a cast do."""
+    """Raise SQLParseError if an array function that needs the element type gets a bare ``NULL`` or ``[]``.
+
+    A parameter, a column or a cast does have an element type.
+    """
     if not arguments or not isinstance(arguments[0], Literal) or arguments[0].type not in _UNKNOWN_ARRAYS:
         return
     if name in _OF_KNOWN_ELEMENTS:
@@ -160,14 +164,14 @@ def _aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Express
         arguments = []
     chosen, arguments = _chosen_aggregate(a, name, arguments, node)
     condition = None if node.filter is None else inner.boolean(node.filter)
-    # What is made distinct and ordered by itself is one expression, a subquery in it one subquery.
+    # An ORDER BY key that repeats an argument reuses its expression, so that a subquery in it is analyzed once.
     known = list(zip(node.arguments, arguments, strict=False))
     order_by = tuple(_sort_key(inner, item, known) for item in node.order_by)
     a.applies.extend(inner.applies)
     a.has_aggregate = True
     given = tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
     if node.is_distinct and any(key.expression not in (*arguments, *given) for key in order_by):
-        raise SQLParseError(f"ORDER BY in {name}(DISTINCT x) can only use what is made distinct")
+        raise SQLParseError(f"ORDER BY in {name}(DISTINCT x) can only use the DISTINCT arguments")
     return Aggregate(
         chosen.function,
         given,
@@ -179,6 +183,7 @@ def _aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Express
 
 
 def _misplaced(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Exception:
+    """Return the error for an aggregate in a clause that does not allow one."""
     if a.place == "an aggregate function":
         return UnsupportedFeature(f"Aggregate functions cannot be nested: {printed(node)}")
     if a.place in ("RETURNING", "VALUES", "SET", "DEFAULT", "CHECK", "a generated column"):
@@ -189,6 +194,7 @@ def _misplaced(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Excepti
 def _chosen_aggregate(
     a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: tree.Function
 ) -> tuple[registry.Resolution, list[Expression]]:
+    """Return the aggregate's overload for the arguments, and the arguments adapted to it."""
     types = [argument.type for argument in arguments]
     try:
         return resolved(partial(registry.resolve_aggregate, name, is_distinct=node.is_distinct), arguments)
@@ -200,7 +206,10 @@ def _chosen_aggregate(
 def _sort_key(
     a: ExpressionAnalyzer, item: tree.SortItem, known: Sequence[tuple[tree.Node, Expression]] = ()
 ) -> SortKey:
-    """``known``: expressions that are analyzed already, by how they were written."""
+    """Analyze an ORDER BY item of an aggregate or a window.
+
+    ``known`` pairs syntax nodes with expressions that are already analyzed; a matching one is reused.
+    """
     nulls_first = item.is_descending if item.nulls_first is None else item.nulls_first
     found = next((expression for node, expression in known if is_written_alike(node, item.expression)), None)
     key = a.analyze(item.expression) if found is None else found
@@ -226,7 +235,7 @@ def _window(a: ExpressionAnalyzer, name: str, node: tree.Function, over: tree.Wi
         raise SQLParseError(f"{name} cannot accept RESPECT or IGNORE NULLS flag.")
     if node.filter is not None and not is_aggregate:
         raise UnsupportedFeature("Only aggregate functions allow a FILTER clause")
-    # Aggregates may stand inside: the window runs over the groups.
+    # The arguments may contain aggregates, because window functions are computed after grouping.
     inner = ExpressionAnalyzer(a.context, a.scope, place="a window function", allows=a.allows - {"window", "set"})
     arguments = [inner.analyze(argument) for argument in node.arguments]
     chosen, arguments = _chosen_window(a, name, arguments, node)
@@ -257,6 +266,7 @@ def _window(a: ExpressionAnalyzer, name: str, node: tree.Function, over: tree.Wi
 def _chosen_window(
     a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: tree.Function
 ) -> tuple[registry.Resolution, list[Expression]]:
+    """Return the window function's overload for the arguments, and the arguments adapted to it."""
     types = [argument.type for argument in arguments]
     try:
         return resolved(partial(registry.resolve_window, name), arguments)
@@ -265,12 +275,13 @@ def _chosen_window(
 
 
 def _check_key(expression: Expression, written: tree.Node, clause: str) -> None:
+    """Raise UnsupportedFeature if a window cannot be ordered or partitioned by the expression's type."""
     if expression.type.kind in ("array", "object", "geo_shape", "geo_point") and expression.type != ANY_JSON:
         raise UnsupportedFeature(f"Cannot {clause} '{printed(written)}': invalid return type '{expression.type.name}'.")
 
 
 def _completed(windows: dict[str, tree.WindowDef], over: tree.WindowDef) -> tree.WindowDef:
-    """The window with what its named base says."""
+    """Return the window definition merged with the named window that it is based on."""
     if over.base is None:
         return over
     base = windows.get(over.base)
@@ -315,7 +326,7 @@ def _bound(a: ExpressionAnalyzer, edge: tree.FrameEdge) -> FrameBound:
 
 
 def _set(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
-    """A table function in the select list: a column of a ProjectSet."""
+    """Analyze a set-returning function in the select list, and return the ProjectSet column that holds its result."""
     if "set" not in a.allows:
         raise SQLParseError(f"Table functions are not allowed in {a.place}")
     arguments = [a.analyze(argument) for argument in node.arguments]

@@ -1,4 +1,4 @@
-"""Explicit casts: ``CAST(x AS t)``, ``x::t``, TRY_CAST; names of relations become their oids."""
+"""Analyzes explicit casts: ``CAST(x AS t)``, ``x::t`` and TRY_CAST, including casts of relation names to oids."""
 
 from __future__ import annotations
 
@@ -47,12 +47,12 @@ def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     target = data_type(a.context, node.type)
     operand = a.analyze(node.operand)
     if target.kind == "undefined" and not (isinstance(operand, Literal) and operand.value is None):
-        # No type of values: what is written stays what it is, and a parameter is the text that the client sends.
+        # No value has this type, so the operand is unchanged. An untyped parameter is the text that the client sends.
         return cast_to(a.context, operand, TEXT) if operand.type.kind == "undefined" else operand
     if (operand.type.kind == "undefined" and not isinstance(operand, Literal)) or operand.type == ANY_JSON:
-        # What a client sends for a parameter cast to a catalog type is a name; a number is one, too.
+        # A parameter that is cast to a catalog type is read as a name, even if the client sends a number.
         is_named = isinstance(operand, Parameter) and target.kind in ("regclass", "regproc", "regtype")
-        # TRY_CAST reads the text of a part: reading it as the type would fail where it is none.
+        # TRY_CAST reads an untyped sub-column as text: reading it as the target type would fail on other values.
         is_tried = node.is_try and not isinstance(operand, Parameter)
         operand = cast_to(a.context, operand, TEXT if is_named or is_tried else target)
         if operand.type == target:
@@ -80,9 +80,9 @@ def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     return Cast(operand, _merged_target(operand.type, target), is_try=node.is_try)
 
 
-#: Types that are only a way to write an oid or a name: the function that gives either (text → oid, oid → text).
+#: Pseudo-types that are only a notation for an oid or a name, with the function that converts in both directions.
 _BY_NAME: Final = {"regnamespace": "_regnamespace", "regrole": "_regrole"}
-#: Casts that need the relations of the cluster state.
+#: The functions for casts that have to look up names in the cluster state.
 _BY_CATALOG: Final = {
     ("regclass", "text"): "_regclass_text",
     ("text", "regclass"): "_regclass",
@@ -92,7 +92,10 @@ _BY_CATALOG: Final = {
 
 
 def _with_dimensions(target: DataType, text: str) -> DataType:
-    """To PostgreSQL ``int[]`` is an array of any number of dimensions: the text tells how many."""
+    """Return the array type with as many dimensions as the array literal has.
+
+    In PostgreSQL, ``int[]`` stands for an array with any number of dimensions.
+    """
     text = without_array_bounds(text)
     braces = text[: len(text) - len(text.lstrip("{ "))].count("{")
     for _ in range(array_depth(target), min(braces, ARRAY_DEPTH_MAX)) if innermost(target).kind != "object" else ():
@@ -101,7 +104,7 @@ def _with_dimensions(target: DataType, text: str) -> DataType:
 
 
 def _merged_target(source: DataType, target: DataType) -> DataType:
-    """A cast to an object keeps the parts of the source, unless the target is strict."""
+    """Return the target type of a cast. An object target also keeps the source's fields, unless it is strict."""
     if target.kind == source.kind == "object" and target.policy != "strict" and source.fields:
         known = {field.name for field in target.fields}
         fields = (*target.fields, *(field for field in source.fields if field.name not in known))
@@ -110,7 +113,7 @@ def _merged_target(source: DataType, target: DataType) -> DataType:
 
 
 def _regclass(a: ExpressionAnalyzer, text: str) -> Expression:
-    """``'schema.table'::regclass``: the oid of the relation. Raises RelationUnknown."""
+    """Resolve ``'schema.table'::regclass`` to the relation's oid. Raise RelationUnknown if there is none."""
     if text.isascii() and text.removeprefix("-").isdigit():
         return cast_to(a.context, Literal(text, TEXT), REGCLASS)
     found = a.context.catalog.find(name_parts(text))

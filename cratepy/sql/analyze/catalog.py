@@ -1,7 +1,7 @@
-"""The catalog as a statement sees it: names in, definitions of tables, views and system tables out.
+"""Resolves names to the definitions of tables, views, system tables and other catalog objects.
 
-The index by name is made once per cluster state and shared by all statements compiled against it. Unknown names raise
-CrateDB's errors (``Relation 'x' unknown``, ``Schema 'x' unknown``).
+The index by name is built once per cluster state and shared by all statements that are compiled against that state.
+Unknown names raise CrateDB's errors (``Relation 'x' unknown``, ``Schema 'x' unknown``).
 """
 
 from __future__ import annotations
@@ -50,11 +50,12 @@ class _Index(msgspec.Struct, frozen=True):
     schemas: frozenset[str]
 
 
-#: The index of the state seen last; statements nearly always come for the newest one.
+#: The indexes of the last two cluster states. Nearly all statements are compiled against the newest one.
 _LAST: Final[list[tuple[ClusterState, _Index]]] = []
 
 
 def _index(state: ClusterState) -> _Index:
+    """Return the relations by name and the schema names of a cluster state, from a cache if possible."""
     for known, index in _LAST:
         if known is state:
             return index
@@ -80,7 +81,7 @@ def _index(state: ClusterState) -> _Index:
     return index
 
 
-#: What a user needs for an operation on a table; anything else is a change of its definition.
+#: The permission that each table operation requires. All other operations require DDL.
 _PERMISSIONS: Final[dict[str, Permission]] = {
     "INSERT": "DML",
     "UPDATE": "DML",
@@ -91,7 +92,7 @@ _PERMISSIONS: Final[dict[str, Permission]] = {
 
 
 class CatalogView:
-    """The cluster state under a search path, as far as the user may know of it."""
+    """The catalog of one cluster state as one user sees it, with names resolved through a search path."""
 
     def __init__(
         self,
@@ -106,7 +107,8 @@ class CatalogView:
         self.sees_blob_parts = False
         #: False inside another user's view, where a suggestion would name a relation that only the owner can see.
         self.suggests_names = True
-        #: True inside a table's default, generated column or check, whose functions and types may be hidden.
+        #: True while a table's default, generated column or check is analyzed. These may use functions and types that
+        #: are hidden from the user.
         self.is_in_stored_expression = False
         #: Oids of the types in the columns of the views that the statement has read so far.
         self._types_of_views: set[int] = set()
@@ -122,7 +124,10 @@ class CatalogView:
 
     @property
     def current_schema(self) -> str:
-        """Where new relations go: the first schema of the path that is no system schema."""
+        """Return the schema in which new relations are created.
+
+        That is the first schema of the search path that is neither a system schema nor temporary.
+        """
         for schema in self.search_path:
             if schema not in SYSTEM_SCHEMAS and not is_temporary(schema):
                 return schema
@@ -130,20 +135,20 @@ class CatalogView:
 
     @property
     def temporary_schema(self) -> str | None:
-        """What ``pg_temp`` stands for; None before the session's first temporary table."""
+        """Return the schema that ``pg_temp`` stands for, or None before the session's first temporary table."""
         first = self.search_path[0] if self.search_path else ""
         return first if is_temporary(first) and self.access.may("DDL", first) else None
 
     def analyzer(self, name: str) -> AnalyzerDefinition | None:
-        """The custom analyzer of that name."""
+        """Return the custom analyzer with this name, or None."""
         return self.state.analyzers.get(name)
 
     def has_analyzer(self, name: str) -> bool:
-        """Whether an index or a MATCH may name the analyzer."""
+        """Return True if a built-in or custom analyzer has this name."""
         return name in self.state.analyzers or name in BUILTIN_ANALYZERS
 
     def find(self, parts: tuple[str, ...]) -> Found | None:
-        """The relation of that name, or None."""
+        """Return the relation with this possibly qualified name, or None if the user can see none."""
         schema, name = split_name(parts)
         if schema == PG_TEMP:
             schema = self.temporary_schema or schema
@@ -152,17 +157,17 @@ class CatalogView:
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
                 return found
             if found is not None and is_temporary(candidate):
-                return None  # After SET SESSION AUTHORIZATION it still hides the permanent relation of that name.
+                return None  # After SET SESSION AUTHORIZATION, a temporary relation still shadows a permanent one.
         return None
 
     def candidates(self, parts: tuple[str, ...]) -> list[RelationName]:
-        """What a name may mean, in the order of the search path."""
+        """Return the fully qualified names that a name may refer to, in search path order."""
         schema, name = split_name(parts)
         schema = self.temporary_schema or schema if schema == PG_TEMP else schema
         return [RelationName(place, name) for place in ((schema,) if schema else self._path())]
 
     def functions(self, parts: tuple[str, ...]) -> list[UserFunction]:
-        """The overloads in the first schema that has any that the user can see."""
+        """Return the overloads of a user-defined function from the first schema in which the user can see any."""
         named = [
             known
             for known in self.state.defined(UserFunction)
@@ -175,20 +180,20 @@ class CatalogView:
         return next(filter(None, by_schema), [])
 
     def user_type(self, parts: tuple[str, ...]) -> DataType | None:
-        """Returns the first enum or composite type of that name in the search path that the user can see."""
+        """Return the first enum or composite type with this name in the search path that the user can see."""
         known = {user_type(kind).name: kind for kind in reversed(self.state.user_types())}
         found = (known[name] for name in self.candidates(parts) if name in known)
         return next((kind for kind in found if self._is_stored_name(parts) or self.sees_type(kind)), None)
 
     def sees_type(self, kind: DataType) -> bool:
-        """Returns whether the user has a privilege on the type's schema, or can see something that has the type."""
+        """Return True if the user has a privilege on the type's schema, or can see an object that uses the type."""
         name = user_type(kind).name
         if self.access.sees(name.schema, name.name) or type_oid(kind) in self._types_of_views:
             return True
         return type_oid(kind) in self._visible_type_oids
 
     def reveal_types(self, kinds: Iterable[DataType]) -> None:
-        """Lets the statement name the types of a view's columns."""
+        """Make the user-defined types of a view's columns visible to the rest of the statement."""
         self._types_of_views.update(type_oid(inner) for kind in kinds for inner in user_types_in(kind))
 
     @cached_property
@@ -196,7 +201,10 @@ class CatalogView:
         return set(map(type_oid, filter_visible(self.state, self.access).user_types()))
 
     def _is_stored_name(self, parts: tuple[str, ...]) -> bool:
-        """Stored expressions name functions and types with their schemas."""
+        """Return True for a schema-qualified name in a stored expression, which needs no visibility check.
+
+        Stored expressions always qualify the names of functions and types.
+        """
         return self.is_in_stored_expression and len(parts) > 1
 
     def sequence(self, parts: tuple[str, ...]) -> SequenceDefinition | None:
@@ -210,10 +218,13 @@ class CatalogView:
         )
 
     def relation(self, parts: tuple[str, ...], *, permission: Permission | None = "DQL") -> Found:
-        """The relation of that name, if the user has the permission on it. Raises RelationUnknown, SchemaUnknown, MissingPrivilege."""
+        """Return the relation with this name, after checking that the user has the permission on it.
+
+        Raise RelationUnknown, SchemaUnknown or MissingPrivilege otherwise.
+        """
         found = self.find(parts)
         if found is not None:
-            # A request that writes a blob also reads its parts, and needs DML only.
+            # A request that writes a blob also reads its chunks, and needs only DML.
             is_blob_read = permission == "DQL" and self.sees_blob_parts and found.name.schema == BLOB_SCHEMA
             if permission is not None and not is_blob_read:
                 self.access.require(permission, found.name.schema, found.name.name)
@@ -228,9 +239,10 @@ class CatalogView:
         raise RelationUnknown(f"Relation '{schema}.{name}' unknown{self._suggestion((schema,), name)}")
 
     def table(self, parts: tuple[str, ...], operation: str, *, is_local: bool = False) -> TableDefinition:
-        """A user table that the operation is allowed on; its blocks are looked at, too.
+        """Return the user table with this name, after checking privileges and table blocks for the operation.
 
-        ``is_local``: it changes only how this cluster keeps the table, so a subscribed one allows it.
+        ``is_local`` marks an operation that changes only how this cluster stores the table. A subscribed table allows
+        those.
         """
         found = self.relation(parts, permission=_PERMISSIONS.get(operation, "DDL"))
         is_hidden = self.hides_parts(found) and not (is_local or operation in ("DROP", "REFRESH", "OPTIMIZE"))
@@ -244,16 +256,19 @@ class CatalogView:
         return found
 
     def hides_parts(self, found: Found) -> bool:
-        """Whether it is a blob table, of which users' statements see digests and times only."""
+        """Return True if the relation is a blob table whose content is hidden: SQL sees only digests and timestamps."""
         return found.name.schema == BLOB_SCHEMA and not self.sees_blob_parts
 
     def new_name(self, parts: tuple[str, ...]) -> RelationName:
-        """The full name of a relation to be made."""
+        """Return the qualified name for a new relation, in the current schema unless the name has one."""
         schema, name = split_name(parts)
         return RelationName(schema if schema is not None else self.current_schema, name)
 
     def new_relation(self, parts: tuple[str, ...]) -> RelationName:
-        """:meth:`new_name` of a table or view that the user may make. Raises SchemaUnknown, MissingPrivilege."""
+        """Return the qualified name for a new table or view, after checking that the user may create it.
+
+        Raise SchemaUnknown or MissingPrivilege otherwise.
+        """
         name = self.new_name(parts)
         if name.schema == PG_TEMP or is_temporary(name.schema):
             self.access.require("DDL", self.current_schema)
@@ -264,9 +279,11 @@ class CatalogView:
         return name
 
     def _path(self) -> tuple[str, ...]:
+        """Return the search path, with ``pg_catalog`` in front unless it is already listed."""
         return self.search_path if "pg_catalog" in self.search_path else ("pg_catalog", *self.search_path)
 
     def _exact(self, name: RelationName) -> Found | None:
+        """Return the user or system relation with this qualified name, without checking privileges."""
         found = self._index.relations.get(name)
         if found is not None:
             return found
@@ -276,6 +293,7 @@ class CatalogView:
         return SystemTable(name, columns) if columns is not None else None
 
     def _suggestion(self, schemas: tuple[str, ...], name: str) -> str:
+        """Return the "Maybe you meant" suffix for an unknown relation, or "" if no visible name is similar."""
         if not self.suggests_names:
             return ""
         names = [
@@ -294,7 +312,7 @@ class CatalogView:
 
 
 def split_name(parts: tuple[str, ...]) -> tuple[str | None, str]:
-    """Schema (or None) and name."""
+    """Split a qualified name into its schema (None if absent) and its relation name."""
     match parts:
         case (name,):
             return None, name

@@ -1,4 +1,7 @@
-"""MERGE and changes in a WITH become chains of plain statements, each of which may read the rows of those before it."""
+"""Rewrites MERGE and data-modifying WITH clauses as a sequence of simple statements.
+
+Each step may read the rows that the steps before it returned.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +22,17 @@ from cratepy.sql.parse.statement_tree import DeleteNode, InsertNode, MergeBranch
 
 _TAGS: Final = {tree.Query: "SELECT", InsertNode: "INSERT 0", UpdateNode: "UPDATE", DeleteNode: "DELETE"}
 _NO_QUERY: Final = tree.Query(tree.Select(()))
-#: The rows of a MERGE's source with the id of their target row and the number of their WHEN.
+#: The name of MERGE's first step: the source rows, each with the id of its target row and the number of its WHEN.
 _MATCHES: Final = "merge matches"
 _ID: Final = "target id"
 _BRANCH: Final = "merge branch"
 
 
 def chain(context: Context, node: WithNode | MergeNode, parameters: int) -> tuple[AnalyzedStatement, str]:
-    """The statement and its command tag. ``parameters``: how many its text has."""
+    """Analyze a MERGE or a write with a WITH clause, and return it with its command tag.
+
+    ``parameters`` is the number of parameters in the SQL text. The rows of each step are passed as further parameters.
+    """
     node = node if isinstance(node, WithNode) else WithNode((), False, node)
     built = _Chain(context, parameters)
     has_changing_item = not all(isinstance(item, tree.WithItem) for item in node.items)
@@ -62,14 +68,18 @@ def chain(context: Context, node: WithNode | MergeNode, parameters: int) -> tupl
 
 
 class _Chain:
+    """Collects the analyzed steps of a multi-step write."""
+
     def __init__(self, context: Context, first_parameter: int) -> None:
         self._context = context
         self._first_parameter = first_parameter
         self.steps: list[ChainStep] = []
-        #: Uuids of tables. SQL wants later steps to see them as they were, and no such snapshot is kept.
+        #: Uuids of the tables that earlier steps have changed. SQL requires later steps to see their old contents, but
+        #: no such snapshot is kept.
         self.changed: set[str] = set()
 
     def add(self, node: tree.Query | statement_tree.ChangeNode) -> None:
+        """Analyze a query or write and append it as the next step."""
         context = self._context
         context.tables = {}
         match node:
@@ -91,7 +101,7 @@ class _Chain:
             )
 
     def name_rows(self, name: str, columns: tuple[str, ...]) -> None:
-        """Let the steps to come read the rows of the last one."""
+        """Make the result rows of the last step readable by later steps, as a WITH query with this name."""
         record = DataType("record", fields=tuple(Field(c.name, c.type) for c in self.steps[-1].columns or ()))
         rows = Parameter(self._first_parameter + len(self.steps) - 1, array_of(record))
         binding = WithBinding(tree.WithItem(name, columns, _NO_QUERY), {}, rows=rows)
@@ -114,7 +124,7 @@ def _target_id(node: MergeNode) -> tree.Name:
 
 
 def _matches(context: Context, node: MergeNode) -> tree.Query:
-    """The query of the source rows for which something is to be done."""
+    """Build the query that joins a MERGE's source to its target and keeps the rows that a WHEN clause acts on."""
     table = context.catalog.table(node.name, "UPDATE").name
     cases: list[tuple[tree.Node, tree.Node]] = []
     for number, branch in enumerate(node.branches):
@@ -133,7 +143,7 @@ def _matches(context: Context, node: MergeNode) -> tree.Query:
 
 
 def _change(context: Context, node: MergeNode, branch: MergeBranch, number: int) -> statement_tree.ChangeNode:
-    """What one WHEN does to its rows."""
+    """Build the INSERT, UPDATE or DELETE that applies one WHEN clause to its rows."""
     tables = (tree.TableName((_MATCHES,), _source_name(node)),)
     is_chosen = tree.Binary("=", tree.Name((_BRANCH,)), tree.NumberWord(str(number)))
     where = tree.Logic("and", (is_chosen, tree.Binary("=", _target_id(node), tree.Name((_ID,)))))

@@ -1,4 +1,4 @@
-"""UPDATE and DELETE: a relation that finds the rows by version, and what is to be done with them."""
+"""Analyzes UPDATE and DELETE into a query that finds the rows with their versions, and the change to apply."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ from cratepy.sql.analyze.targets import assignment, highest_oid, returned_column
 from cratepy.sql.analyze.walk import column_ids, nodes
 from cratepy.sql.parse import statement_tree, tree
 
-#: Columns that every UPDATE and DELETE finds first.
+#: The first output columns of the query that finds the rows to change.
 _VERSION_COLUMNS = ("_id", "_seq_no", "_primary_term")
-#: Columns that say which version of a row is meant.
+#: The system columns for optimistic concurrency control.
 _VERSIONING = frozenset({"_version", "_seq_no", "_primary_term"})
 
 
@@ -88,6 +88,7 @@ def delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:
 
 
 def _where(context: Context, scope: Scope, node: tree.Node | None) -> tuple[Expression, list[Any]] | None:
+    """Return the analyzed WHERE condition with its pending subqueries, or None if there is no WHERE."""
     if node is None:
         return None
     a = ExpressionAnalyzer(context, scope, place="WHERE")
@@ -103,14 +104,17 @@ def _find(
     values: ExpressionAnalyzer | None,
     needed: list[Expression],
 ) -> AnalyzedQuery:
-    """The rows to change: their version columns, then every column the statement's expressions read."""
+    """Build the query that finds the rows to change.
+
+    It returns their version columns, then every column that the statement's expressions read.
+    """
     context.tables.setdefault(table.uuid)
     source.partition_columns = schema_text.partition_columns(context, table)
     for name in _VERSION_COLUMNS:
         source.find_system(name)
     ids = {i for expression in needed for i in column_ids(expression)}
     if table.partitioned_by and not table.primary_key:
-        # The id of such a row does not tell where it is.
+        # Without a primary key, the id of a row does not identify its partition or shard.
         placing = {split_path(name)[0] for name in (*table.partitioned_by, table.clustered_by or "")}
         ids |= {column.oid for column in table.columns if column.name in placing}
     for column in table.columns:
@@ -123,7 +127,7 @@ def _find(
     if where is not None:
         relation = Filter(with_applies(relation, where[1]), where[0])
     if join is not None:
-        # A row with several partners is changed once, with any of them, as in PostgreSQL.
+        # A row that joins several rows is changed once, using an arbitrary one of them, as in PostgreSQL.
         row_id = source.find_system("_id")[0]
         number = Item(context.next_id(), "row_number", row_number((row_id,)))
         numbered = WindowCalculation(relation, (number,))
@@ -146,7 +150,10 @@ def _find(
 
 
 def _expects_version(where: Expression | None) -> bool:
-    """Whether the condition pins the version a row must have; that it pins the key, too, is the planner's to see."""
+    """Return True if the WHERE condition requires a specific row version (optimistic concurrency control).
+
+    Raise VersioningValidation if the version columns are misused. The planner checks that the primary key is given too.
+    """
     if where is None:
         return False
     named = {node.name for node in nodes(where) if isinstance(node, Column)} & _VERSIONING
@@ -170,6 +177,7 @@ def _expects_version(where: Expression | None) -> bool:
 
 
 def _bare(expression: Expression) -> str:
+    """Return the name of the column under any casts, or "" if the expression is not a column."""
     while isinstance(expression, Cast):
         expression = expression.argument
     return expression.name if isinstance(expression, Column) else ""

@@ -1,7 +1,8 @@
-"""What is composed of several expressions of one type: CASE, arrays, IN lists; and objects, whose parts have their own.
+"""Analyzes expressions that combine several operands: CASE, arrays, IN lists, rows and objects.
 
-In: syntax nodes. Out: typed expressions. The common type is found here, and where there is none the refusal names the
-whole expression, as for a function without a matching overload. A part whose type nobody declared fits everywhere.
+The operands of CASE, arrays and IN lists are cast to a common type. If there is none, the error names the whole
+expression, as for a function without a matching overload. An undeclared sub-column fits every type. The fields of an
+object keep their own types.
 """
 
 from __future__ import annotations
@@ -79,7 +80,7 @@ def row_node(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
 
 
 def listed(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
-    """The operand and the items of an IN list, all of one type; constants that fit take the type of a column."""
+    """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
     expressions = align_list_with_time(a.context, a.analyze(node.operand), [a.analyze(item) for item in node.items])
     refuse_strangers(a, expressions, node, valid="(E, array(E))")
     operand, *items = same_types(a.context, expressions, keeps_column=True)
@@ -101,6 +102,7 @@ def analyze_row_test(a: ExpressionAnalyzer, test: tree.Node, rows: Sequence[tree
 
 
 def _computed_values(node: tree.Node) -> Iterator[tree.Node]:
+    """Yield the values of a (nested) row that are not names, parameters, numbers or strings."""
     if isinstance(node, tree.RowNode):
         for item in node.items:
             yield from _computed_values(item)
@@ -109,7 +111,7 @@ def _computed_values(node: tree.Node) -> Iterator[tree.Node]:
 
 
 def row_alternatives(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logic:
-    """``(a, b) IN ((1, 2), …)`` as comparisons of the parts."""
+    """Rewrite ``(a, b) IN ((1, 2), …)`` as an OR of ANDs that compare the individual values."""
     alternatives: list[tree.Node] = []
     for item in items:
         if not isinstance(item, tree.RowNode) or len(item.items) != len(row.items):
@@ -120,7 +122,10 @@ def row_alternatives(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logi
 
 
 def row_comparison(operator: str, left: tree.RowNode, right: tree.RowNode) -> tree.Node:
-    """``(a, b) < (1, 2)`` as comparisons of the parts: the first pair that differs decides."""
+    """Rewrite a row comparison such as ``(a, b) < (1, 2)`` as comparisons of the individual values.
+
+    The first pair that differs decides the result.
+    """
     if len(left.items) != len(right.items) or not left.items:
         raise SQLParseError("Rows that are compared must have the same number of values")
     pairs = list(zip(left.items, right.items, strict=True))
@@ -133,7 +138,7 @@ def row_comparison(operator: str, left: tree.RowNode, right: tree.RowNode) -> tr
 
 
 def balanced(function: str, operands: list[Expression]) -> Expression:
-    """AND or OR of many, as a tree of logarithmic depth."""
+    """Combine the operands with AND or OR, in a tree of logarithmic depth."""
     while len(operands) > 1:
         paired: list[Expression] = [
             Call(function, (operands[i], operands[i + 1]), BOOLEAN) for i in range(0, len(operands) - 1, 2)
@@ -145,10 +150,10 @@ def balanced(function: str, operands: list[Expression]) -> Expression:
 
 
 def refuse_strangers(a: ExpressionAnalyzer, expressions: Sequence[Expression], node: tree.Node, *, valid: str) -> None:
-    """Raises FunctionUnknown if there is no type that all of them can have. A string may become anything."""
+    """Raise FunctionUnknown if the expressions have no common type. A string literal fits every type."""
     types = [expression.type for expression in expressions]
     if all(kind is types[0] for kind in types):
-        return  # long lists of constants: nothing to look at
+        return  # fast path for long lists of constants
     target = common(types)
     for expression, kind in zip(expressions, types, strict=True):
         is_string = isinstance(expression, Literal) and kind.kind == "text"
@@ -188,6 +193,7 @@ def _check_keys(types: list[DataType]) -> None:
 
 
 def _content(entries: dict[str, Expression]) -> dict[str, Any]:
+    """Return the literal entries of an object as a dict of JSON values."""
     return {
         name: to_json_value(value.value, value.type) for name, value in entries.items() if isinstance(value, Literal)
     }

@@ -1,6 +1,7 @@
-"""Constants, parameters and names: the leaves of expressions.
+"""Analyzes literals, parameters and column names, which are the expressions without operands.
 
-Numbers are integer if they fit, else bigint, else numeric; with a point or an exponent double precision.
+A number is an integer if it fits, otherwise a bigint, otherwise a numeric. With a decimal point or an exponent it is a
+double precision.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 _INT_MAX: Final = 2**31 - 1
 _LONG_MAX: Final = 2**63 - 1
 _LONG_DIGITS: Final = 19
-#: A decimal of so many digits is what its nearest double precision is shown as.
+#: A decimal with at most this many digits survives a round trip through double precision.
 _DOUBLE_DIGITS: Final = 15
 
 
@@ -52,10 +53,13 @@ def boolean_node(_a: ExpressionAnalyzer, node: tree.BooleanWord) -> Expression:
 
 
 def number_literal(text: str) -> Literal:
-    """integer if it fits, else bigint, else numeric; with a point or exponent double precision."""
+    """Return the literal for a number: the first of integer, bigint and numeric that holds it.
+
+    A number with a decimal point or an exponent is a double precision.
+    """
     if text.isdigit():
         digits = text.lstrip("0") or "0"
-        # Python reads numbers of some thousand digits at most.
+        # Check the length first: Python refuses to parse integers with more than a few thousand digits.
         if len(digits) > _LONG_DIGITS or int(digits) > _LONG_MAX:
             return Literal(digits, numeric_of(digits))
         return Literal(int(digits), INTEGER if int(digits) <= _INT_MAX else BIGINT)
@@ -64,7 +68,7 @@ def number_literal(text: str) -> Literal:
 
 
 def _is_exact(text: str, value: float) -> bool:
-    """Whether the double precision stands for the number that was written."""
+    """Return True if the float prints as the same decimal number as the text that it was parsed from."""
     if value == 0 or math.isinf(value):
         return not text.strip("0.")
     return len(text) <= _DOUBLE_DIGITS or decimal.Decimal(text) == decimal.Decimal(repr(value))
@@ -109,6 +113,7 @@ def _converted_interval(text: str) -> list[int]:
 
 
 def _truncated_interval(value: list[int], last: str) -> list[int]:
+    """Return [months, days, ms] without the fields that are less significant than the unit ``last``."""
     months, days, ms = value
     level = _SMALLER[last]
     if level == 0:
@@ -128,6 +133,7 @@ def parameter_node(a: ExpressionAnalyzer, node: tree.ParameterWord) -> Expressio
 
 
 def default_node(_a: ExpressionAnalyzer, _node: tree.DefaultWord) -> Expression:
+    """Raise UnsupportedFeature: DEFAULT is not valid as a general expression."""
     raise UnsupportedFeature("DEFAULT is only allowed in INSERT VALUES")
 
 
@@ -139,4 +145,5 @@ def name_node(a: ExpressionAnalyzer, node: tree.Name) -> Expression:
 
 
 def star_node(_a: ExpressionAnalyzer, _node: tree.Star) -> Expression:
+    """Raise SQLParseError: ``*`` is not valid as a general expression."""
     raise SQLParseError("'*' can only be used in the select list and in count(*)")

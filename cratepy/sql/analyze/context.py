@@ -1,4 +1,4 @@
-"""What one statement's analysis keeps while it runs: ids, parameter types, tables read; nothing outlives it."""
+"""Holds the mutable state of one statement's analysis: column ids, parameter types and the tables read."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from cratepy.sql.session_view import SessionView
 if TYPE_CHECKING:
     from cratepy.sql.analyze.scope import WithBinding
 
-#: Computes deterministic calls of constants (``execution.engine.constants.fold``).
+#: A function that evaluates deterministic calls with constant arguments (``execution.engine.constants.fold``).
 Fold = Callable[[Sequence[Expression]], list[Expression]]
 #: How deeply views may be nested in views.
 VIEW_DEPTH_MAX: Final = 32
 
 
 class Context:
-    """``is_settled`` turns False if a parameter's type became known after it had been used without one."""
+    """The mutable state of one analysis pass over one statement."""
 
     def __init__(
         self,
@@ -44,18 +44,20 @@ class Context:
         #: Uuids of user tables read, in order.
         self.tables: dict[str, None] = {}
         self.is_cacheable = True
-        #: A function asks for names or definitions by oid.
+        #: True if the statement calls a function that looks up names or definitions by oid.
         self.reads_catalog = False
         self.calls_user_functions = False
-        #: The statement is DDL.
+        #: True if the statement is DDL.
         self.is_defining = False
         #: The views whose queries are being analyzed, the outermost first.
         self.open_views: list[RelationName] = []
-        #: The statement writes what it reads, so types of files are inferred from all their rows.
+        #: True if the statement stores the rows that it reads. The types of files are then inferred from all their
+        #: rows.
         self.stores_rows = False
         #: The ids of the columns of files whose types were inferred, and not given in ``types``.
         self.guessed_ids: set[int] = set()
-        #: The parameters that are the value of a column or key with a guessed type, and how often each one is named.
+        #: The parameters that are the value of a column or key with a guessed type, and how often each parameter is
+        #: used.
         self.guessed_parameters: set[int] = set()
         self.parameter_uses: dict[int, int] = {}
         #: The ids of the floating point columns that were computed from the milliseconds of a time.
@@ -63,7 +65,7 @@ class Context:
         #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.
         self.tables_with_conflicts: dict[str, TableDefinition] = {}
         self.notices: list[str] = []
-        #: The names of a WITH that stands before an INSERT, UPDATE or DELETE.
+        #: The WITH queries that precede an INSERT, UPDATE or DELETE, by name.
         self.with_names: dict[str, WithBinding] = {}
         #: The WITH queries that are evaluated once for all of their readers; a query's number is its index.
         self.materialized: list[Relation] = []
@@ -78,11 +80,11 @@ class Context:
         return self._ids
 
     def count_expansion(self) -> None:
-        """A name of WITH or a view is about to be replaced by its query. Raises SQLParseError: too often."""
+        """Count one expansion of a view or WITH query. Raise SQLParseError if the statement has too many."""
         self._expansions += 1
         if self._expansions > limits.QUERY_EXPANSIONS_MAX:
             raise SQLParseError(
-                f"Names of WITH and views stand for more than {limits.QUERY_EXPANSIONS_MAX} queries in this statement"
+                f"Views and WITH queries expand to more than {limits.QUERY_EXPANSIONS_MAX} queries in this statement"
             )
 
     @property
@@ -90,16 +92,20 @@ class Context:
         return self.session.settings.get(UNENFORCED) == "notice"
 
     def not_enforced(self, reason: str) -> None:
-        """The statement asks for a constraint or lock that cannot be had. Raises UnsupportedFeature unless the session accepts that."""
+        """Report that the statement asks for a constraint or lock that is not enforced.
+
+        Add a notice if the session accepts that, and raise UnsupportedFeature otherwise.
+        """
         if not self.accepts_unenforced:
             raise UnsupportedFeature(f"{reason}. To go on without it: SET {UNENFORCED} = notice")
         self.notices.append(reason)
 
     def start_ids_above(self, highest: int) -> None:
+        """Make all further column ids greater than ``highest``."""
         self._ids = max(self._ids, highest)
 
     def parameter(self, index: int) -> Parameter:
-        """The parameter with the type known now."""
+        """Record a use of the parameter, and return it with the type that is known so far."""
         while len(self.parameter_types) <= index:
             self.parameter_types.append(None)
         self.parameter_uses[index] = self.parameter_uses.get(index, 0) + 1
@@ -110,7 +116,9 @@ class Context:
         return Parameter(index, known)
 
     def typed_parameter(self, parameter: Parameter, wanted: DataType) -> Parameter | Expression:
-        """An untyped parameter takes the type its place wants."""
+        """Return the untyped parameter with the type that its context requires, and record that type if it has none
+        yet.
+        """
         known = self.parameter_types[parameter.index]
         if known is None:
             self.parameter_types[parameter.index] = known = wanted
@@ -119,25 +127,29 @@ class Context:
         if known == wanted:
             self._untyped -= 1
             return Parameter(parameter.index, wanted)
-        # Its type became known in between; the second pass makes the cast.
+        # Another use has given it a different type in the meantime. The second pass inserts the cast.
         return Parameter(parameter.index, wanted)
 
     def retyped(self, parameter: Parameter, wanted: DataType) -> Parameter:
-        """The parameter, read as another type than the client declared; the second pass sees to its other places."""
+        """Override the type that the client declared for a parameter. The second pass updates its other uses."""
         self.parameter_types[parameter.index] = wanted
         self._untyped += 1
         return Parameter(parameter.index, wanted)
 
     def note_type(self, parameter: Parameter, wanted: DataType) -> None:
-        """What a place further out wants of a parameter that stands in a plan already; the second pass puts it there."""
+        """Record the type that an enclosing query requires of an untyped parameter. The second pass applies it."""
         if self.parameter_types[parameter.index] is None:
             self.parameter_types[parameter.index] = wanted
 
     @property
     def is_settled(self) -> bool:
+        """Return False if a parameter was used without its final type, so that a second pass is needed."""
         return self._untyped == 0
 
     def check_parameters(self, declared: int) -> None:
-        """Every number up to the highest must be known; the wire protocol counts on it."""
+        """Raise SQLParseError if fewer than ``declared`` parameters are known.
+
+        The wire protocol needs a type for each.
+        """
         if len(self.parameter_types) < declared:
             raise SQLParseError(f"The query contains {declared} parameter placeholders")

@@ -1,4 +1,4 @@
-"""COPY FROM: a plan with the files, the options, and the insert its rows go through."""
+"""Analyzes COPY FROM into a plan with the file URIs, the options and the INSERT that writes the rows."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCo
 
 
 def _filtered_nodes(context: Context, filters: object) -> tuple[str, ...]:
-    """The nodes whose names and ids are as the regular expressions say."""
+    """Return the ids of the nodes whose name and id match the regular expressions of ``node_filters``."""
     if not isinstance(filters, dict) or not filters.keys() <= {"name", "id"}:
         raise SQLParseError(f"Invalid node_filters {filters}: it is an object with the keys name and id")
     matches = registry.declaration_of("op_~").row
@@ -98,6 +98,7 @@ def _filtered_nodes(context: Context, filters: object) -> tuple[str, ...]:
 def _partition(
     context: Context, table: TableDefinition, node: statement_tree.CopyFromNode
 ) -> tuple[tuple[str, SettingValue], ...]:
+    """Return the (column, value) pairs of the PARTITION clause, or () if there is none."""
     if not node.partition:
         return ()
     values = partition_values(context, table, node.partition)

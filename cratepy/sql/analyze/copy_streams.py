@@ -1,7 +1,7 @@
-"""COPY … FROM STDIN and TO STDOUT: the statement that does the work, and the format of the rows.
+"""Analyzes COPY … FROM STDIN and COPY … TO STDOUT.
 
-In: a CopyStreamNode. Out: its plan, with the text of an INSERT with parameters or of a query. Who runs the plan compiles that text, so rights,
-defaults and types are those of any such statement.
+The plan holds the row format and the SQL text of a parameterized INSERT or of a query. That text is compiled when the
+plan runs, so privileges, defaults and types work as for any other statement.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from cratepy.sql.analyze.targets import target_names
 from cratepy.sql.parse import statement_tree, tree
 
 _ALL: Final = ("*",)
-#: PostgreSQL's names of encodings that Python calls otherwise. A line end is a byte of its own in all that are allowed.
+#: PostgreSQL's encoding names that differ from Python's. In every allowed encoding, a line end is a single byte.
 _ENCODINGS: Final = {
     "sql_ascii": "utf-8",
     "unicode": "utf-8",
@@ -32,7 +32,10 @@ _WIDE_ENCODINGS: Final = ("utf-16", "utf-32", "utf-7")
 
 
 def copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopyStreamPlan:
-    """The plan. Raises SQLParseError for options that do not fit, RelationUnknown, ColumnUnknown."""
+    """Return the plan for COPY FROM STDIN or TO STDOUT.
+
+    Raise SQLParseError for invalid options, and RelationUnknown or ColumnUnknown for unknown names.
+    """
     copy_format = _format(node)
     if node.query is not None:
         return CopyStreamPlan(statement=node.query, is_from_client=False, format=copy_format)
@@ -97,7 +100,7 @@ def _format(node: statement_tree.CopyStreamNode) -> CopyFormat:
                     raise SQLParseError(f'COPY ON_ERROR "{value}" not recognized')
                 found["skips_errors"] = value == "ignore"
             case "freeze" | "log_verbosity":
-                pass  # Rows are never frozen, and refused ones are counted in a notice.
+                pass  # Rows are never frozen, and rejected rows are counted in a notice.
             case _:
                 raise SQLParseError(f'option "{option}" not recognized')
     found.setdefault("escape", quote)

@@ -1,7 +1,8 @@
-"""DDL: statements that change the schema become commands for the master; REFRESH and OPTIMIZE become plans.
+"""Dispatches DDL statements, and analyzes those for views, schemas, comments, DROP, REFRESH and OPTIMIZE.
 
-What the cluster state can decide (does the relation exist, is the schema writable) is checked here for the words of the
-error, and again by the master, whose state may be newer.
+Schema changes become commands for the master; REFRESH and OPTIMIZE become plans. Conditions on the cluster state, such
+as whether a relation exists, are checked here to give a good error message. The master checks them again, because its
+state may be newer.
 """
 
 from __future__ import annotations
@@ -72,8 +73,8 @@ _Node = (
 
 
 def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
-    """The statement's plan and its command tag."""
-    # Every plan here holds what is true now; the next run must look again.
+    """Analyze a DDL statement, and return it with its command tag."""
+    # These plans depend on the current cluster state, so each execution has to analyze the statement again.
     context.is_cacheable = False
     context.is_defining = True
     match node:
@@ -126,10 +127,12 @@ def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
 
 
 def _direct(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:
+    """Wrap a finished plan as an analyzed statement, and return it with the command tag."""
     return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag
 
 
 def _command(command: Command, tag: str) -> tuple[AnalyzedStatement, str]:
+    """Wrap a command for the master as an analyzed statement, and return it with the command tag."""
     return _direct(CommandPlan(command=command), tag)
 
 
@@ -139,7 +142,7 @@ def _comment(context: Context, node: statement_tree.CommentNode) -> Plan:
     found = context.catalog.relation(node.name, permission="DDL")
     if isinstance(found, ViewDefinition):
         if node.column is not None:
-            return NoOperationPlan(notice="COMMENT does nothing: columns of views keep none")
+            return NoOperationPlan(notice="COMMENT has no effect: comments on the columns of views are not stored")
         return CommandPlan(command=CreateView(view=replace(found, comment=node.text), or_replace=True))
     table = context.catalog.table(node.name, "ALTER")
     if node.column is None:
@@ -149,7 +152,7 @@ def _comment(context: Context, node: statement_tree.CommentNode) -> Plan:
 
 
 def _uuids(context: Context, tables: tuple[statement_tree.TableReference, ...], operation: str) -> tuple[str, ...]:
-    """Of tables, and of the partitions that are named."""
+    """Resolve table references to uuids: the partition's if there is a PARTITION clause, otherwise the table's."""
     found: dict[str, None] = {}
     for reference in tables:
         name = reference.name
@@ -180,7 +183,7 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
         ),
     )
     refuse_view_cycle(context, view, replaces=name)
-    # The query must be right now; its result is thrown away.
+    # Analyze the query only to validate it. The view stores its SQL text.
     result = analyze_query(context, node.query, parent=None, with_names={})
     names = [column.name for column in result.columns]
     for column in names:
@@ -230,7 +233,7 @@ def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[Analyz
                 return _direct(NoOperationPlan(), "DROP 0")
             return _command(DropTable(name=name, if_exists=True), "DROP")
         catalog.relation(node.names[0])
-        raise AssertionError("an unknown relation has raised")
+        raise AssertionError("looking up an unknown relation must raise")
     table = catalog.table(node.names[0], "DROP")
     return _command(DropTable(name=table.name, if_exists=node.if_exists), "DROP")
 

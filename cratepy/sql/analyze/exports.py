@@ -1,7 +1,7 @@
-"""Analyzes COPY TO DIRECTORY: the query that gives the rows, where they go, and how they are written.
+"""Analyzes COPY TO DIRECTORY into a query, a destination and an output format.
 
-The query of a table gives the exported columns and, last, the text that routes the row, which decides the shard's file
-that the row goes to. A query that the user wrote has no such columns.
+The query for a table returns the exported columns, then the partition columns and the row's routing string, which
+decide which shard's file the row goes to. A query that the user wrote has no such extra columns.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _FORMAT_OPTIONS = {"delimiter": "csv", "header": "csv", "native_types": "parquet
 
 
 def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo:
-    """A COPY TO. Raises CrateErrors of its names, options and expressions."""
+    """Analyze COPY TO DIRECTORY. Raise a CrateError for invalid names, options or expressions."""
     table = context.catalog.table(node.name, "COPY TO") if node.query is None else None
     options = {name: constant(context, value) for name, value in node.options}
     compression, line_format = _checked(options)
@@ -68,8 +68,8 @@ def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo
 
 
 def _table_query(context: Context, table: TableDefinition, node: statement_tree.CopyToNode) -> tree.Query:
-    """Build the query that reads the exported columns of a table, then its partition columns and its routing text."""
-    # Not ``_raw``: numbers that JSON does not have are texts here, which COPY FROM reads.
+    """Build the query that reads the exported columns of a table, then its partition columns and its routing string."""
+    # Avoid ``_raw``: this way, numbers that JSON cannot represent are written as strings that COPY FROM can read.
     written = node.columns or tuple(tree.Name((name,)) for name in _whole_row(table, node))
     placing = [*(column_node(name) for name in table.partitioned_by), _routing(table)]
     conditions = [] if node.where is None else [node.where]
@@ -85,7 +85,7 @@ def _table_query(context: Context, table: TableDefinition, node: statement_tree.
 
 
 def _check_distinct(names: tuple[str, ...]) -> None:
-    """Refuse columns of the same name, of which an object would keep only one."""
+    """Raise SQLParseError for duplicate column names, because a JSON object would keep only one of them."""
     for name, count in Counter(names).items():
         if count > 1:
             raise SQLParseError(f'The query of COPY TO has {count} columns named "{name}"; rename them with AS')
@@ -101,7 +101,10 @@ def _csv_format(options: dict[str, object]) -> CopyFormat:
 
 
 def _whole_row(table: TableDefinition, node: statement_tree.CopyToNode) -> list[str]:
-    """The columns of a whole row: without those that PARTITION tells, and without partition columns that are computed anyway."""
+    """Return the columns to export when the statement lists none.
+
+    Partition columns are omitted if a PARTITION clause fixes their values, or if they are generated.
+    """
     left_out = {name for name in table.partitioned_by if node.partition}
     return [
         column.name
@@ -112,7 +115,7 @@ def _whole_row(table: TableDefinition, node: statement_tree.CopyToNode) -> list[
 
 
 def _checked(options: dict[str, object]) -> tuple[str | None, str | None]:
-    """The compression and the format; None is the default one."""
+    """Validate the options, and return the compression and the file format. None stands for the default."""
     for name in options:
         if name not in ("compression", "format", "wait_for_completion", *_FORMAT_OPTIONS, *BUCKET_OPTIONS):
             raise SQLParseError(f"Setting '{name}' is not supported")
@@ -124,6 +127,7 @@ def _checked(options: dict[str, object]) -> tuple[str | None, str | None]:
 
 
 def _one_of(value: object, supported: tuple[str, ...]) -> str | None:
+    """Return the value in lower case, or None for None. Raise SQLParseError if it is not a supported one."""
     if value is None:
         return None
     text = str(value).lower()
@@ -133,7 +137,7 @@ def _one_of(value: object, supported: tuple[str, ...]) -> str | None:
 
 
 def _routing(table: TableDefinition) -> tree.Node:
-    """The routing text of a row, as ``model.routing`` says."""
+    """Build the expression that computes a row's routing string, as ``model.routing`` defines it."""
     row_id = tree.Name(("_id",))
     if table.clustered_by in (None, "_id") or table.primary_key == (table.clustered_by,):
         return row_id

@@ -1,9 +1,9 @@
-"""Expressions: a syntax node and a scope in, a typed expression out.
+"""Turns a syntax node into a typed expression, resolving its names in a scope.
 
-Every name becomes a column, every operator and call one overload of ``functions``, every implicit cast is written out.
-What an expression needs beside its value is collected on the analyzer: subqueries (to become Apply operators beneath the
-one that uses them) and set-returning calls (to become a ProjectSet). Aggregates and window functions stay in the
-expression; the SELECT takes them out. Calls are in ``analyze.calls``, subqueries in ``analyze.subqueries``.
+Every name becomes a column, every operator and call becomes one overload from ``functions``, and every implicit cast is
+made explicit. The analyzer collects the operators that an expression depends on: subqueries become Apply operators
+below the operator that uses them, and set-returning calls become a ProjectSet. Aggregates and window functions stay in
+the expression until the SELECT extracts them. Calls are in ``analyze.calls``, and subqueries in ``analyze.subqueries``.
 """
 
 from __future__ import annotations
@@ -75,13 +75,13 @@ from cratepy.sql.analyze.typing import appendable, cast_to, common, comparable, 
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
 
-#: Functions for which the blanks that fill up a ``character(n)`` are part of its text.
+#: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
 _SEES_BLANKS: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "octet_length"})
 
 
 @dataclass(frozen=True, slots=True)
 class PendingApply:
-    """A subquery that wants an Apply beneath the operator of its expression; ``id`` is the column of its value."""
+    """A subquery that still needs an Apply below the operator that uses it. ``id`` is the column id of its result."""
 
     kind: str
     right: Relation
@@ -93,7 +93,11 @@ class PendingApply:
 
 
 class ExpressionAnalyzer:
-    """``place`` names the clause in errors; ``allows`` says which of aggregate, window, set may stand in it."""
+    """Analyzes the expressions of one clause, and collects their subqueries and set-returning calls.
+
+    ``clause`` names the clause in error messages. ``allows`` says which of "aggregate", "window" and "set"
+    (set-returning) functions the clause permits.
+    """
 
     def __init__(
         self,
@@ -117,18 +121,18 @@ class ExpressionAnalyzer:
         self.analyzed: dict[int, Expression] = {}
 
     def analyze(self, node: Node) -> Expression:
-        """The typed expression. Raises CrateErrors with CrateDB's words."""
+        """Return the typed expression for a syntax node. Errors have CrateDB's messages."""
         spend(8)
         if self.analyzed and id(node) in self.analyzed:
             return self.analyzed[id(node)]
         return _HANDLERS[type(node)](self, node)
 
     def boolean(self, node: Node) -> Expression:
-        """A condition."""
+        """Analyze the node and implicitly cast the result to boolean."""
         return self.truth(self.analyze(node), node)
 
     def truth(self, operand: Expression, node: Node) -> Expression:
-        """The operand of ``node`` as a boolean. Raises FunctionUnknown for a type that cannot be one."""
+        """Cast an analyzed operand of ``node`` to boolean. Raise FunctionUnknown if its type does not allow that."""
         if operand.type == BOOLEAN:
             return operand
         if operand.type != ANY_JSON and not registry.can_cast(operand.type, BOOLEAN, explicit=False):
@@ -137,18 +141,18 @@ class ExpressionAnalyzer:
         return cast_to(self.context, operand, BOOLEAN)
 
     def compared(self, operator: str, left: Expression, right: Expression, node: Node) -> Expression:
-        """:func:`compare` for the modules that this one imports."""
+        """Build a comparison with :func:`compare`. Modules that this one imports use this to avoid an import cycle."""
         return compare(self, operator, left, right, node)
 
     def condition(self, node: Node) -> Expression:
-        """What stands in WHERE, HAVING and ON: must be a boolean."""
+        """Analyze a WHERE, HAVING or ON condition. Raise SQLParseError unless it is boolean or untyped."""
         condition = self.analyze(node)
         if condition.type.kind not in ("boolean", "undefined"):
             raise SQLParseError(f"Expected query value to be of type `Boolean`, but got: {self.shown(node)}")
         return cast_to(self.context, condition, BOOLEAN)
 
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
-        """The scalar of that name with its arguments cast to the chosen signature."""
+        """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""
         types = [argument.type for argument in arguments]
         name = registry.overload(name, types)
         try:
@@ -172,7 +176,10 @@ class ExpressionAnalyzer:
         return Call(chosen.function, cast, chosen.result_type)
 
     def unknown_function(self, error: FunctionUnknown, types: list[DataType], node: Node) -> FunctionUnknown:
-        """The error with the call as it was written, which is not cheap to print."""
+        """Return a FunctionUnknown error that quotes the call as written.
+
+        Printing is expensive, so it is done only here.
+        """
         shown = self.shown(node)
         if error.message.startswith("Unknown"):
             return FunctionUnknown(f"Unknown function: {shown}")
@@ -181,12 +188,15 @@ class ExpressionAnalyzer:
         return FunctionUnknown(f"Invalid arguments in: {shown}{given}. Valid types: {valid}")
 
     def shown(self, node: Node) -> str:
-        """The expression as error messages print it."""
+        """Format the expression for an error message, with qualified column names."""
         return printed(node, self.scope.qualified)
 
 
 def _with_open_strings(name: str, arguments: list[Expression]) -> list[DataType]:
-    """The types, a string beside an array or for a JSON path being of any type, as in PostgreSQL (``coalesce(names, '{}')``)."""
+    """Return the argument types, with string literals untyped in calls that take an array or a JSON path.
+
+    This follows PostgreSQL, and allows for example ``coalesce(names, '{}')``.
+    """
     if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_")) and not any(e.type.kind == "array" for e in arguments):
         return [argument.type for argument in arguments]
     return [UNDEFINED if isinstance(a, Literal) and a.type == TEXT else a.type for a in arguments]
@@ -194,7 +204,7 @@ def _with_open_strings(name: str, arguments: list[Expression]) -> list[DataType]
 
 # --- operators -------------------------------------------------------------------------------------------------------
 
-#: Their right side is a key or a path: a parameter there does not take the type of the left side.
+#: Operators whose right side is a key or a path. A parameter there does not take the type of the left side.
 _JSON_OPERATORS: Final = frozenset({"->", "->>", "#>", "#>>", "#-", "?", "?|", "?&"})
 _ORDERINGS: Final = frozenset({"<", "<=", ">", ">="})
 _COMPARISONS: Final = _ORDERINGS | {"=", "<>"}
@@ -241,7 +251,7 @@ def _binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
 def _typed_operands(
     a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression
 ) -> tuple[Expression, Expression]:
-    """An untyped parameter takes the type of the other side (not for ``array || element``)."""
+    """Return both operands, giving an untyped parameter the type of the other side (except in ``array || element``)."""
     if not isinstance(left if left.type.kind == "undefined" else right, Parameter):
         return left, right
     if operator == "||":
@@ -258,7 +268,7 @@ def _typed_operands(
 
 
 def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> Expression:
-    """A comparison; both sides get one type."""
+    """Build a comparison, casting both sides to a common type."""
     if left.type != right.type:
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
             _refuse_unordered(a, operator, left, right, node)
@@ -267,7 +277,10 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
 
 
 def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> None:
-    """A string beside a type without an order (an object, a point) need not be one of its values to be refused."""
+    """Raise FunctionUnknown if a string is ordered against a type without an order, such as an object or a point.
+
+    This check precedes the cast, so the error is the same whether or not the string is a valid value of that type.
+    """
     types = [left.type, right.type]
     if ANY_JSON in types or JSONB in types:
         return
@@ -282,11 +295,12 @@ def _logic(a: ExpressionAnalyzer, node: tree.Logic) -> Expression:
 
 
 def negated(expression: Expression, is_negated: bool) -> Expression:
+    """Return ``NOT expression`` if ``is_negated`` is true, and otherwise the expression itself."""
     return Call("op_not", (expression,), BOOLEAN) if is_negated else expression
 
 
 def _is_null(a: ExpressionAnalyzer, node: tree.IsNull) -> Expression:
-    """A row is NULL if all its attributes are, and NOT NULL if none is."""
+    """Analyze IS [NOT] NULL. A row is NULL if all of its attributes are, and NOT NULL if none is."""
     operand = settled(a.analyze(node.operand))
     count = len(operand.type.attributes) if operand.type.kind == "composite" else 0
 
@@ -342,14 +356,15 @@ def _like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
 
 
 def _is_given(expression: Expression) -> bool:
-    """Whether it is a literal or a parameter."""
+    """Return True if the expression is a literal or a parameter, possibly inside casts."""
     while isinstance(expression, Cast):
         expression = expression.argument
     return isinstance(expression, Literal | Parameter)
 
 
 def _quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Expression:
-    from cratepy.sql.analyze.subqueries import quantified_subquery  # subqueries hold expressions and vice versa
+    """Analyze ``left OP ANY (…)`` or ``left OP ALL (…)`` over an array or a subquery."""
+    from cratepy.sql.analyze.subqueries import quantified_subquery  # avoids an import cycle
 
     if isinstance(node.right, tree.Query):
         return quantified_subquery(a, node, node.right)
@@ -371,7 +386,7 @@ def _quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Expression:
 
 
 def _aligned(a: ExpressionAnalyzer, left: Expression, right: Expression) -> tuple[Expression, Expression]:
-    """A literal array takes the element type of an integer operand, so that a column stays bare."""
+    """Cast a literal integer array to the type of the integer operand if it fits, so that a column needs no cast."""
     element = right.type.element
     if element is None or element == left.type or not isinstance(right, Literal) or isinstance(left, Literal):
         return left, right
@@ -383,24 +398,24 @@ def _aligned(a: ExpressionAnalyzer, left: Expression, right: Expression) -> tupl
     return left, right
 
 
-# --- what other modules analyze ------------------------------------------------------------------------------------------
+# --- expressions that other modules analyze ---------------------------------------------------------------------------
 
 
 def _function(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
-    from cratepy.sql.analyze.calls import analyze_call  # calls hold expressions and expressions hold calls
+    from cratepy.sql.analyze.calls import analyze_call  # avoids an import cycle
     from cratepy.sql.analyze.matching import knn_match
 
     return knn_match(a, node) if node.name == ("knn_match",) else analyze_call(a, node)
 
 
 def _subquery(a: ExpressionAnalyzer, node: Any) -> Expression:
-    from cratepy.sql.analyze.subqueries import analyze_subquery  # as above
+    from cratepy.sql.analyze.subqueries import analyze_subquery  # avoids an import cycle
 
     return analyze_subquery(a, node)
 
 
 def _match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
-    from cratepy.sql.analyze.matching import match_node  # as above
+    from cratepy.sql.analyze.matching import match_node  # avoids an import cycle
 
     return match_node(a, node)
 

@@ -1,4 +1,4 @@
-"""``read_csv``, ``read_json``, ``read_parquet`` and ``read_file`` in FROM become scans of files."""
+"""Analyzes ``read_csv``, ``read_json``, ``read_parquet`` and ``read_file`` in FROM into scans of files."""
 
 from __future__ import annotations
 
@@ -18,14 +18,17 @@ from cratepy.sql.parse import tree
 from cratepy.sql.parse.tokens import END, cursors
 from cratepy.sql.parse.typenames import parse_type
 
-#: Name → format; None is what the files show.
+#: The file format of each function. None means that the format is detected from the files.
 FILE_FUNCTIONS: Final = {"read_csv": "csv", "read_json": "json", "read_parquet": "parquet", "read_file": None}
 
 
 def file_scan(context: Context, node: tree.Function) -> ExternalScan:
-    """Raises FilesWanted until the session has looked at the files."""
+    """Return the scan for a call of a file function.
+
+    Raise FilesWanted if the session has not inspected the files yet to find their columns.
+    """
     call = _call(context, node)
-    # What a client has just sent is its own.
+    # A client needs no privilege to read what it has just uploaded.
     if not all(uri.startswith("upload://") for uri in call.uris):
         context.catalog.access.require("FILES")
     table = context.session.files.get(call)
@@ -42,7 +45,7 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
 
 
 def split_hidden_columns(scan: ExternalScan) -> tuple[tuple[OutputColumn, ...], tuple[OutputColumn, ...]]:
-    """Return the columns of a file scan that ``*`` stands for, and those that have to be named."""
+    """Return the columns of a file scan that ``*`` expands to, and the hidden ones that have to be named."""
     assert isinstance(scan.origin, FileTable)
     hidden = {column.name for column in scan.origin.columns if column.is_hidden}
     columns = output_columns(scan)
@@ -82,6 +85,7 @@ def _call(context: Context, node: tree.Function) -> FileCall:
 
 
 def _types(context: Context, given: Any) -> tuple[Field, ...]:
+    """Parse a ``types`` option, which maps column names to type names, into fields."""
     if not isinstance(given, dict) or not all(isinstance(text, str) and cursors(text) for text in given.values()):
         raise SQLParseError("types is an object of columns and their types, as in types => {zip = 'text'}")
     fields = []

@@ -1,4 +1,4 @@
-"""Statements about servers, user mappings and foreign tables, and the scans of such tables."""
+"""Analyzes DDL for foreign servers, user mappings and foreign tables, and builds the scans of foreign tables."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def define_foreign(context: Context, node: ForeignNode) -> Plan:
 
 
 def foreign_scan(context: Context, table: ForeignTable) -> ExternalScan:
-    """In a view it is read with the mapping of the view's owner."""
+    """Return the scan of a foreign table. Inside a view, it uses the user mapping of the view's owner."""
     origin = ForeignQuery(
         server=table.server,
         user=context.catalog.access.user,
@@ -98,6 +98,7 @@ def _table(context: Context, node: ForeignNode) -> ForeignTable:
 
 
 def _options(node: ForeignNode, of: str, before: Mapping[str, str]) -> dict[str, str]:
+    """Return the options ``before`` with the statement's ADD, SET and DROP changes applied."""
     options = dict(before)
     for change, name, value in node.options:
         if name not in _OPTIONS[of]:
@@ -110,6 +111,7 @@ def _options(node: ForeignNode, of: str, before: Mapping[str, str]) -> dict[str,
 
 
 def _dropped(context: Context, node: ForeignNode, name: tuple[str, ...]) -> list[CatalogObject]:
+    """Return the catalog objects that a DROP removes for one name, including dependent ones with CASCADE."""
     state = context.catalog.state
     if node.kind == "user mapping":
         mapping = _mapping(context, node)

@@ -1,8 +1,4 @@
-"""Generated columns: the expressions as written become part of a definition.
-
-In: a definition that has the columns already, and what was written of those that are new. Out: the definition with their
-types and stored texts. A module of its own because CREATE TABLE and ALTER TABLE ADD COLUMN both need it.
-"""
+"""Analyzes the expressions of generated columns, for both CREATE TABLE and ALTER TABLE ADD COLUMN."""
 
 from __future__ import annotations
 
@@ -26,7 +22,11 @@ from cratepy.sql.parse import statement_tree
 def with_generated(
     context: Context, definition: TableDefinition, new: Sequence[statement_tree.ColumnDef]
 ) -> TableDefinition:
-    """Type and check the generated columns among the new ones over all columns. Raises ColumnValidation, SQLParseError."""
+    """Return the definition with the types and stored SQL of the generated columns among ``new`` filled in.
+
+    The definition must already contain the new columns. Raise ColumnValidation or SQLParseError for an invalid
+    expression.
+    """
     columns = list(definition.columns)
     places = {column.name: place for place, column in enumerate(columns)}
     generated = {column.name for column in columns if column.generated_sql is not None}

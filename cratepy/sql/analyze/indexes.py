@@ -1,9 +1,11 @@
-"""INDEX clauses: of a column, of a part of an object, and with a name of their own over several columns.
+"""Analyzes INDEX clauses: on a column, on a sub-column, and named indexes over several columns.
 
-An index on a part (``o OBJECT AS (a TEXT INDEX USING fulltext)``) is kept like a named one whose name is the part's path:
-columns of the schema are top-level ones. The custom analyzers that indexes use are copied into the table, so that making one
-anew changes no table. Errors in CrateDB's words (``TableElementsAnalyzer``); as there, a method nobody knows is ``plain`` and
-options other than the analyzer are not looked at.
+Column definitions exist only for top-level columns, so an index on a sub-column (``o OBJECT AS (a TEXT INDEX USING
+fulltext)``) is stored as a named index whose name is the sub-column's path. The custom analyzers that indexes use are
+copied into the table, so that redefining an analyzer changes no table.
+
+Error messages follow CrateDB's ``TableElementsAnalyzer``. As in CrateDB, an unknown index method on a column means
+``plain``, and options other than the analyzer are ignored.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from cratepy.sql.parse import statement_tree, tree
 
 
 def column_index(context: Context, written: statement_tree.ColumnDef, kind: DataType) -> tuple[str, str | None]:
-    """(index, analyzer) of a column. Raises SQLParseError."""
+    """Return a column's index method and analyzer name. Raise SQLParseError if they do not suit its type."""
     if written.index is None:
         return "plain", None
     if written.index == "off":
@@ -49,7 +51,7 @@ def _analyzer(context: Context, name: str, options: Iterable[tuple[str, tree.Nod
 
 
 def part_indexes(context: Context, written: tree.TypeName | None, path: str) -> list[IndexDefinition]:
-    """The full-text indexes on parts of an object type; ``path`` is where the type stands."""
+    """Return the full-text indexes on the sub-columns of an object type. ``path`` is the path of the object."""
     found: list[IndexDefinition] = []
     for part in () if written is None else written.columns or ():
         found += part_index(context, part, part_path(path, part.name))
@@ -57,8 +59,8 @@ def part_indexes(context: Context, written: tree.TypeName | None, path: str) -> 
 
 
 def part_index(context: Context, part: statement_tree.ColumnDef, path: str) -> list[IndexDefinition]:
-    """The indexes of one part and of the parts in it."""
-    from cratepy.sql.analyze.table_definitions import written_type  # definitions hold indexes and indexes need types
+    """Return the full-text indexes on one sub-column and on those nested in it."""
+    from cratepy.sql.analyze.table_definitions import written_type  # avoids an import cycle
 
     if part.index in ("fulltext", "off") and part.type is not None:
         kind = written_type(context, part)
@@ -71,7 +73,7 @@ def part_index(context: Context, part: statement_tree.ColumnDef, path: str) -> l
 def named_indexes(
     context: Context, written: Sequence[statement_tree.IndexDef], columns: Sequence[ColumnDefinition]
 ) -> list[IndexDefinition]:
-    """``INDEX name USING method (column, …)``. Raises ColumnUnknown, SQLParseError."""
+    """Analyze the ``INDEX name USING method (column, …)`` clauses. Raise ColumnUnknown or SQLParseError."""
     taken = {column.name for column in columns}
     found: list[IndexDefinition] = []
     for index in written:
@@ -88,7 +90,7 @@ def named_indexes(
 
 
 def _source(index: str, node: tree.Node, columns: Sequence[ColumnDefinition]) -> str:
-    """The column or part that an index reads: its path."""
+    """Return the path of a column or sub-column that a named index covers, after checking that it is text."""
     name, kind = _path_and_type(node, columns)
     if kind is None:
         raise unknown_column(name, (column.name for column in columns))
@@ -115,7 +117,7 @@ def _path_and_type(node: tree.Node, columns: Sequence[ColumnDefinition]) -> tupl
 def custom_analyzers(
     context: Context, columns: Iterable[ColumnDefinition], indexes: Iterable[IndexDefinition]
 ) -> tuple[AnalyzerDefinition, ...]:
-    """The analyzers made by CREATE ANALYZER that these use, as they are now."""
+    """Return the current definitions of the custom analyzers that the columns and indexes use."""
     names = dict.fromkeys([*(column.analyzer for column in columns), *(index.analyzer for index in indexes)])
     known = context.catalog.state.analyzers
     return tuple(known[name] for name in names if name in known)

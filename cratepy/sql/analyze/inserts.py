@@ -1,4 +1,4 @@
-"""INSERT: values cast to the types of their columns, or a query; defaults, generated columns and checks beside them."""
+"""Analyzes INSERT: casts its values or query to the column types, and adds defaults, generated columns and checks."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
         _check_width(table, targets, len(node.rows.columns), None)
         targets, types = targets[: len(node.rows.columns)], types[: len(node.rows.columns)]
         columns_data = literal_columns(context, table, targets, types, node.rows)
-        # Kind "n": numbers with a point.
+        # Kind "n" stands for numbers with a decimal point.
         types = [
             widen(kind) if "n" in kinds and _may_widen(table, name) else kind
             for name, kind, kinds in zip(targets, types, node.rows.kinds, strict=True)
@@ -111,7 +111,10 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
 def _with_new_types(
     context: Context, rows: tuple[tuple[Expression, ...], ...], types: list[DataType]
 ) -> tuple[tuple[tuple[Expression, ...], ...], list[DataType]]:
-    """Choose one type for each new column; undefined if the values must tell it. The values are not cast to it."""
+    """Infer one type for each new column, and return the rows and the column types.
+
+    A type stays undefined if only the runtime values can decide it. The values are not cast to the inferred type.
+    """
     places = [place for place, kind in enumerate(types) if kind.kind == "undefined"]
     if not places:
         return rows, types
@@ -129,6 +132,7 @@ def _with_new_types(
 
 
 def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
+    """Return the query's VALUES list if it has no WITH, ORDER BY, LIMIT or OFFSET, and otherwise None."""
     if isinstance(query.body, tree.ValuesNode) and not (
         query.with_items or query.order_by or query.limit or query.offset
     ):
@@ -137,34 +141,38 @@ def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
 
 
 def _target_type(table: TableDefinition, name: str) -> DataType:
-    """Undefined for a column that the table does not have, or of which only ``[]`` was seen."""
+    """Return a target column's type. It is undefined if the column is new, or has only held ``[]`` so far."""
     column = table.column(name)
     return UNDEFINED if column is None or is_open(column.type) else column.type
 
 
 def _is_guessed(table: TableDefinition, name: str) -> bool:
-    """Tell whether the table has the column, and its values are stored under a guessed type without a cast."""
+    """Return True if the column exists, has a guessed type, and stores its values without a cast."""
     column = table.column(name)
     return column is not None and column.is_guessed and takes_raw_values(column)
 
 
 def _may_widen(table: TableDefinition, name: str) -> bool:
+    """Return True if the column has a guessed integer type, which a fractional value would widen."""
     return _is_guessed(table, name) and innermost(_target_type(table, name)).is_integer
 
 
 def _is_open_numeric(kind: DataType) -> bool:
-    """Tell whether the type is a numeric without precision. Only its values show which type holds them."""
+    """Return True for a numeric without precision. Only the values show which storable type can hold them."""
     return innermost(kind).kind == "numeric" and innermost(kind).precision is None
 
 
 def _is_new(table: TableDefinition, name: str, kind: DataType) -> bool:
-    """Whether the values decide about the column's type."""
+    """Return True if the inserted values decide the column's type: it has none yet, or its guessed type differs."""
     known = _target_type(table, name)
     return known.kind == "undefined" or (_is_guessed(table, name) and kind != known)
 
 
 def _check_width(table: TableDefinition, targets: tuple[str, ...], width: int, sources: tuple[str, ...] | None) -> None:
-    """As many values as targets; without a target list fewer are fine, the first columns are meant."""
+    """Raise SQLParseError unless there are as many values as target columns.
+
+    If the targets are all columns of the table, VALUES may omit trailing generated columns.
+    """
     is_all = targets == tuple(column.name for column in table.columns)
     if width == len(targets) or (
         is_all and width < len(targets) and sources is None and width > 0 and _fits(table, width)
@@ -178,11 +186,12 @@ def _check_width(table: TableDefinition, targets: tuple[str, ...], width: int, s
 
 
 def _fits(table: TableDefinition, width: int) -> bool:
-    """Fewer values than columns: the rest must be able to do without (generated columns, for one)."""
+    """Return True if all columns after the first ``width`` are generated, so that VALUES may omit them."""
     return all(column.generated_sql is not None for column in table.columns[width:])
 
 
 def _check_key_given(table: TableDefinition, targets: tuple[str, ...]) -> None:
+    """Raise SQLParseError if a primary key column is omitted, has no default and is not generated."""
     for name in (*table.primary_key, *((table.clustered_by,) if table.clustered_by else ())):
         column = table.column(name)
         base = name if column is not None else split_path(name)[0]
@@ -197,6 +206,7 @@ def _check_key_given(table: TableDefinition, targets: tuple[str, ...]) -> None:
 def _check_key_values(
     table: TableDefinition, targets: tuple[str, ...], rows: tuple[tuple[Expression, ...], ...], numbered: Numbered
 ) -> None:
+    """Raise NotNullViolation if a row has a NULL literal for a primary key column without a sequence."""
     for name in table.primary_key:
         if name in targets and name not in numbered:
             place = targets.index(name)
@@ -212,7 +222,7 @@ def _rows(
     types: list[DataType],
     values: tree.ValuesNode,
 ) -> tuple[tuple[Expression, ...], ...] | None:
-    """The rows; None if they hold subqueries, which only a query can have."""
+    """Analyze the rows of a VALUES list. Return None if they contain subqueries, which require the query path."""
     width = len(values.rows[0])
     if any(len(row) != width for row in values.rows):
         raise SQLParseError("VALUES lists must all be the same length")
@@ -237,6 +247,7 @@ def _value(
     node: tree.Node,
     number: int,
 ) -> Expression:
+    """Analyze one element of a VALUES row for the column ``name``. ``number`` is the row number for errors."""
     if isinstance(node, tree.DefaultWord):
         column = table.column(name)
         default = None if column is None else schema_text.column_default(context, table, column)
@@ -256,7 +267,7 @@ def _value(
     if takes_raw_values(column):
         return without_cast(context, expression, kind)
     if isinstance(expression, Parameter) and expression.type.kind == "undefined" and innermost(kind).kind == "object":
-        # The writer checks each value, so a row of a bulk request that has no object here fails alone.
+        # The writer checks each value, so a row of a bulk request that has a non-object here fails on its own.
         context.guessed_parameters.add(expression.index)
     try:
         return cast_declared(context, expression, column, kind, table=table)
@@ -281,7 +292,7 @@ def _source_query(
     types: list[DataType],
     written: tree.Query,
 ) -> AnalyzedQuery:
-    """The query with its columns cast to the targets."""
+    """Analyze the query of INSERT … SELECT, and cast its columns to the types of the target columns."""
     result = analyze_query(context, written, parent=None, with_names=context.with_names)
     names = tuple(column.name for column in result.columns)
     if len(names) != len(targets):

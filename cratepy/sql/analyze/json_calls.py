@@ -1,4 +1,4 @@
-"""JSON aggregates, which are ``array_agg`` and a conversion, and whole rows as arguments (``row_to_json(t)``)."""
+"""Rewrites JSON aggregates as ``array_agg`` plus a conversion, and expands whole-row arguments (``row_to_json(t)``)."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from cratepy.sql.parse import tree
 
 replace = msgspec.structs.replace
 
-#: Name → number of arguments.
+#: The number of arguments of each JSON aggregate.
 _AGGREGATES: Final = {"json_agg": 1, "jsonb_agg": 1, "json_object_agg": 2, "jsonb_object_agg": 2}
 JSON_CALLS: Final = frozenset({*_AGGREGATES, "to_json", "to_jsonb", "row_to_json"})
 
 
 def plain_json_call(node: tree.Function, scope: Scope) -> tree.Function:
-    """One of ``JSON_CALLS`` in terms of declared functions."""
+    """Rewrite a call of one of ``JSON_CALLS`` in terms of registered functions."""
     name = node.name[-1]
     arguments = tuple(_whole_row(argument, scope) for argument in node.arguments)
     if name not in _AGGREGATES:
@@ -34,7 +34,7 @@ def plain_json_call(node: tree.Function, scope: Scope) -> tree.Function:
 
 
 def _whole_row(node: tree.Node, scope: Scope) -> tree.Node:
-    """An object of all columns if the node names a relation and no column; else the node."""
+    """Return an object of all the relation's columns if the node names a relation and no column, else the node."""
     relation = node.qualifier if isinstance(node, tree.Star) else node.parts if isinstance(node, tree.Name) else ()
     if not relation or not any(is_called(source, relation) for source in scope.sources):
         return node

@@ -1,6 +1,6 @@
-"""Table functions in FROM whose arguments name the tables before them: ``FROM t, unnest(t.tags) AS tag``.
+"""Analyzes lateral table functions, whose arguments refer to earlier tables: ``FROM t, unnest(t.tags) AS tag``.
 
-Such a function is computed for each row, as one in the select list is.
+Such a function is evaluated for each row, like a set-returning function in the select list.
 """
 
 from __future__ import annotations
@@ -20,14 +20,17 @@ from cratepy.sql.parse import tree
 
 
 def column_names(table: tree.FunctionTable, declared: list[str]) -> list[str]:
-    """The only column of a function is called as its alias, as in PostgreSQL; the ``value`` of JSON functions keeps its name."""
+    """Return the column names of a table function.
+
+    As in PostgreSQL, a single column is named after the alias, except for the ``value`` column of JSON functions.
+    """
     return [table.alias] if table.alias is not None and len(declared) == 1 and declared != ["value"] else declared
 
 
 def lateral_function(
     context: Context, table: tree.TableNode, scope: Scope
 ) -> tuple[DerivedSource, tuple[Item, ...]] | None:
-    """The columns of such a function and the items of the ProjectSet that computes them; None for any other table."""
+    """Return the source and the ProjectSet items for a lateral table function, or None for any other FROM item."""
     if not isinstance(table, tree.FunctionTable) or not isinstance(written := table.call, tree.Function):
         return None
     if not registry.is_table_function(".".join(written.name)) or not column_references(written):

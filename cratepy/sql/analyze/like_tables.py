@@ -1,8 +1,8 @@
-"""CREATE TABLE … (LIKE other): a definition made from another one.
+"""Builds the table definition for CREATE TABLE … (LIKE other).
 
-In: the other table and what of it is wanted. Out: a definition of the new name. Columns with their types and NOT NULL, the
-routing and the number of shards come along always; the rest is PostgreSQL's INCLUDING list with CrateDB's meaning: key and CHECK
-are CONSTRAINTS, column store and table settings are STORAGE, indexes and their analyzers are INDEXES.
+The columns with their types and NOT NULL, the routing and the number of shards are always copied. The rest follows
+PostgreSQL's INCLUDING options with CrateDB's meanings: CONSTRAINTS covers the primary key and CHECKs, STORAGE covers
+the column store and table settings, and INDEXES covers indexes and their analyzers.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ replace = msgspec.structs.replace
 def like_definition(
     context: Context, source: tuple[str, ...], name: RelationName, parts: frozenset[str]
 ) -> TableDefinition:
-    """A new table like the source, with the parts of it that are named."""
+    """Return a copy of the source table's definition under a new name, with the properties named in ``including``."""
     found = context.catalog.relation(source)
     if not isinstance(found, TableDefinition):
         raise OperationOnInaccessibleRelation(

@@ -1,7 +1,7 @@
-"""Columns of plain literals (the fast path of INSERT … VALUES) as SQL values of the target columns.
+"""Converts columns of literals to the types of the target columns, on the fast path of INSERT … VALUES.
 
-The usual cases (whole numbers into integer columns, strings into text) need no work per value; the rest is converted value
-by value with the same casts that a literal in an expression gets.
+The common cases (integers into integer columns, strings into text columns) need no work per value. Other values are
+converted one by one, with the same casts as a literal in an expression.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ def literal_columns(
     types: list[DataType],
     rows: LiteralRows,
 ) -> tuple[list[Any], ...]:
-    """Per target the values of all rows. Raises ConversionError and NotNullViolation like the slow path."""
+    """Return one list of converted values for each target column.
+
+    Raise ConversionError or NotNullViolation in the same cases as the general path.
+    """
     del context
     columns: list[list[Any]] = []
     for name, kind, values, kinds in zip(targets, types, rows.columns, rows.kinds, strict=True):
@@ -46,7 +49,10 @@ def literal_columns(
 
 
 def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> list[Any]:
-    """Return the literals without a cast, for a column whose type is guessed. Numbers with a point are still text."""
+    """Return the literals without a cast, for a column whose type is guessed.
+
+    Decimals arrive as strings and are parsed.
+    """
     if "n" not in kinds:
         return values
     read = Decimal if guessed.kind == "numeric" else float
@@ -54,6 +60,7 @@ def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> 
 
 
 def _column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[Any]:
+    """Convert one column of literals to the target type. ``kinds`` holds the scanner's codes for its literals."""
     kind = target.kind
     if kinds <= {"s"} and kind == "text" and target.length is None:
         return values
@@ -91,7 +98,7 @@ def _converted(value: Any, kinds: frozenset[str], target: DataType) -> Any:
 
 
 def _timestamp(text: str, target: DataType) -> int:
-    """Milliseconds since the epoch; the usual form is parsed in C, any other by the cast."""
+    """Parse a timestamp to milliseconds since the epoch. The common format is parsed in C, others by the cast."""
     plain = plain_timestamp(text, keeps_zone=target.kind == "timestamp with time zone")
     if plain is not None:
         return plain
@@ -100,12 +107,12 @@ def _timestamp(text: str, target: DataType) -> int:
 
 
 def _source(value: Any, kinds: frozenset[str]) -> DataType:
-    """The type of a literal; a number with a point is kept as text until here."""
+    """Return the SQL type of a scanned literal. A number with a decimal point is still a string at this stage."""
     if isinstance(value, bool):
         return BOOLEAN
     if isinstance(value, int):
         if -(2**31) <= value < 2**31:
             return INTEGER
         return BIGINT if -_LONG_MAX - 1 <= value <= _LONG_MAX else NUMERIC
-    # The scanner gives up on columns that mix such numbers with strings.
+    # The scanner does not take columns that mix decimals with strings.
     return DOUBLE if "n" in kinds else TEXT

@@ -1,12 +1,12 @@
-"""MATCH: a syntax node in, a boolean column of a scan out.
+"""Analyzes MATCH and ``knn_match`` predicates into boolean columns of a scan.
 
-A MATCH over columns of one table becomes a virtual column of that table's scan (``model.relations.TextMatch``), so that
-everything which moves predicates about works for it as for any other boolean: below OR and NOT, in joins, in subqueries.
-The optimizer turns the ones every row has to satisfy into queries of the text index.
+A MATCH over columns of one table becomes a virtual column of that table's scan (``model.relations.TextMatch``). Every
+rule that moves predicates therefore treats it like any other boolean, under OR and NOT, in joins and in subqueries. The
+optimizer turns the matches that every row must satisfy into full-text index queries.
 
-A column without a full-text index is compared as it is, as CrateDB does (its plain index has one term per value).
-A MATCH on a shape is ``intersects``, ``within`` or its opposite, row by row: there is no index of shapes.
-Errors in CrateDB's words (``ExpressionAnalyzer``, ``MatchPredicate``, ``OptionParser``).
+A column without a full-text index is compared for equality, as in CrateDB, whose plain index has one term per value. A
+MATCH on a shape is ``intersects``, ``within`` or ``disjoint``, evaluated row by row because shapes have no index. Error
+messages follow CrateDB's ``ExpressionAnalyzer``, ``MatchPredicate`` and ``OptionParser``.
 """
 
 from __future__ import annotations
@@ -60,17 +60,17 @@ _SHAPE_KINDS: Final = ("disjoint", "intersects", "within")
 
 @dataclass(frozen=True, slots=True)
 class _Target:
-    """A column or named index that a MATCH names; ``depth`` counts the queries between it and the MATCH."""
+    """A column or named index in a MATCH. ``depth`` is the number of query levels between its table and the MATCH."""
 
     source: Source
     definition: TableDefinition
     depth: int
-    #: As EXPLAIN prints it.
+    #: The name as EXPLAIN prints it.
     name: str
     type: DataType
-    #: The index source; None if the column has no full-text index.
+    #: The physical name of the index, or None if the column has no full-text index.
     index: str | None
-    #: An expression if it is known only when the statement runs.
+    #: The boost, as an expression if its value is known only at execution time.
     boost: float | Expression | None
     node: tree.Node
     #: The column's id if the source is a subquery.
@@ -78,7 +78,10 @@ class _Target:
 
 
 def match_node(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
-    """The predicate as a column of the scan it is about, or as a comparison. Raises SQLParseError, UnsupportedFeature."""
+    """Analyze MATCH into a virtual column of the table's scan, or into comparisons for unindexed columns.
+
+    Raise SQLParseError or UnsupportedFeature if it is invalid.
+    """
     if a.place not in ("WHERE", "ON"):
         raise UnsupportedFeature(_REFUSED_PLACES.get(a.place, f"match predicate cannot be used in {a.place}"))
     targets = [_target(a, column, boost) for column, boost in node.columns]
@@ -103,7 +106,7 @@ def match_node(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
 
 
 def _shape_match(a: ExpressionAnalyzer, node: tree.MatchNode, targets: list[_Target]) -> Expression:
-    """``MATCH (shape, 'POLYGON …') USING within``: how each row's shape lies to the one wanted; NULL is no match."""
+    """Rewrite ``MATCH (shape, 'POLYGON …') USING within`` as a spatial function call. A NULL shape does not match."""
     kind = node.method or "intersects"
     if kind not in _SHAPE_KINDS:
         raise SQLParseError(
@@ -125,7 +128,7 @@ def _indexed(
     options: tuple[tuple[str, str], ...],
     late: tuple[tuple[str, Expression], ...],
 ) -> Expression:
-    """The virtual column of a MATCH over indexes of one table."""
+    """Add the virtual column for a MATCH over full-text indexes of one table, and return it."""
     shown = ", ".join(f"{t.name} {_boost_text(t.boost)}" for t in targets)
     settings = ", ".join(f"{name}={v if isinstance(v, str) else expression_text(v)}" for name, v in (*options, *late))
     is_late = any(isinstance(t.boost, Expression) for t in targets)
@@ -147,7 +150,7 @@ def _indexed(
 
 
 def knn_match(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
-    """``knn_match(column, vector, k)`` as a column of the scan it is about."""
+    """Analyze ``knn_match(column, vector, k)`` into a virtual column of the table's scan."""
     if len(node.arguments) != 3:
         raise SQLParseError("knn_match takes a column, a vector and a number of neighbours")
     column, vector, count = node.arguments
@@ -173,22 +176,23 @@ def knn_match(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
 
 
 def _as_column(a: ExpressionAnalyzer, target: _Target, wanted: TextMatch) -> Expression:
+    """Add the match to the scan of the target's table, and return the boolean column that holds its result."""
     if isinstance(target.source, TableSource):
         column: Expression = target.source.add_match(wanted)
     else:
         column = _exposed(target, wanted, a.context.next_id())
     if target.depth and any(isinstance(part, Column) for part in nodes(wanted.text)):
-        raise UnsupportedFeature("A subquery as the query term of MATCH must be where its table is")
+        raise UnsupportedFeature("A subquery as the query term of MATCH must be in the same query as the matched table")
     for _ in range(target.depth):
         column = as_outer(column)
     return column
 
 
-# --- what is searched ------------------------------------------------------------------------------------------------
+# --- searched columns and indexes -------------------------------------------------------------------------------------
 
 
 def _target(a: ExpressionAnalyzer, node: tree.Node, boost: tree.Node | None) -> _Target:
-    """The column or named index that is meant. Raises ColumnUnknown, SQLParseError."""
+    """Resolve a column or named index of a MATCH, with its boost. Raise ColumnUnknown or SQLParseError."""
     late = cast_to(a.context, a.analyze(boost), DOUBLE) if isinstance(boost, tree.ParameterWord) else None
     factor = None if boost is None or late is not None else constant(a.context, boost)
     if factor is not None and (isinstance(factor, bool) or not isinstance(factor, int | float)):
@@ -207,13 +211,13 @@ def _target(a: ExpressionAnalyzer, node: tree.Node, boost: tree.Node | None) -> 
                 return _Target(source, definition, depth, name, kind, index, weight, node, place)
         scope = scope.parent
         depth += 1
-    # Nothing has an index of that name: the error is the one of any other column.
+    # No column or index has this name. Analyze it as a column to raise the usual error.
     a.analyze(node)
     raise SQLParseError(f"can only MATCH on columns, not on {printed(node)}")
 
 
 def _written_path(node: tree.Node) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """``t.o['a']['b']`` as (t, o) and (a, b)."""
+    """Split ``t.o['a']['b']`` into the qualified name (t, o) and the keys (a, b)."""
     path: list[str] = []
     while isinstance(node, tree.Subscript) and isinstance(node.index, tree.StringWord):
         path.append(node.index.value)
@@ -226,7 +230,10 @@ def _written_path(node: tree.Node) -> tuple[tuple[str, ...], tuple[str, ...]]:
 def _found(
     a: ExpressionAnalyzer, source: Source, name: str, path: tuple[str, ...]
 ) -> tuple[TableDefinition, DataType, str | None, int] | None:
-    """(table, type, index source, id of the column in the derived table) of a column or index of the relation."""
+    """Look up a column or named index in one FROM item, and return None if it has none of that name.
+
+    The result is (table definition, type, physical index name, column id if the item is a derived table).
+    """
     if isinstance(source, TableSource):
         definition = source.definition
         if not isinstance(definition, TableDefinition):
@@ -257,7 +264,7 @@ def _found(
 def _indexed_column(
     definition: TableDefinition, column: ColumnDefinition, path: tuple[str, ...]
 ) -> tuple[DataType, str | None]:
-    """The type of the column or part, and its full-text index."""
+    """Return the type of a column or sub-column, and the physical name of its index (None without one)."""
     name = part_path(column.name, *path)
     kind = column.type
     for part in path:
@@ -280,7 +287,7 @@ def _indexed_column(
 
 
 def _scan_of(relation: Relation, column_id: int) -> tuple[Scan, str] | None:
-    """The scan that the column comes from unchanged, and the column's source in it."""
+    """Trace a column back to the scan that it comes from unchanged. Return that scan and its physical name, or None."""
     match relation:
         case Scan():
             return next(((relation, c.source) for c in relation.columns if c.id == column_id), None)
@@ -300,7 +307,7 @@ def _scan_of(relation: Relation, column_id: int) -> tuple[Scan, str] | None:
 
 
 def _exposed(target: _Target, wanted: TextMatch, new_id: int) -> Column:
-    """The match as one more column that the subquery gives."""
+    """Add the match to the scan inside a subquery or view, and return it as an extra output column."""
     source = target.source
     assert isinstance(source, DerivedSource)
     made: list[Column] = []
@@ -341,7 +348,10 @@ def _check_types(targets: list[_Target]) -> None:
 
 
 def _term(a: ExpressionAnalyzer, node: tree.Node, kind: DataType = TEXT) -> Expression:
-    """One value for the statement. One of a subquery is the column of its Apply, which becomes a value before anything moves."""
+    """Analyze the query term of a match, which must have one value for the whole statement.
+
+    A subquery as the term is the column of its Apply, which is replaced by a value before any predicate is moved.
+    """
     waiting = len(a.applies)
     term = cast_to(a.context, a.analyze(node), kind)
     values = a.applies[waiting:]
@@ -358,7 +368,10 @@ def _term(a: ExpressionAnalyzer, node: tree.Node, kind: DataType = TEXT) -> Expr
 def _options(
     a: ExpressionAnalyzer, node: tree.MatchNode, definition: TableDefinition
 ) -> tuple[str, tuple[tuple[str, str], ...], tuple[tuple[str, Expression], ...]]:
-    """The kind and the options, checked; apart from them those that are parameters, whose values are checked when they come."""
+    """Return the match type, the validated constant options, and the options that are parameters.
+
+    The values of parameters are validated at execution time.
+    """
     late = tuple(
         (name.lower(), cast_to(a.context, a.analyze(value), TEXT))
         for name, value in node.options

@@ -63,11 +63,14 @@ class WithReaders:
 
     @property
     def searches_an_index(self) -> bool:
-        """Whether the statement has a MATCH, which needs the table behind a WITH query and not a copy of its rows."""
+        """Return True if the statement has a MATCH, which needs the table behind a WITH query, not a
+        copy of its rows.
+        """
         return self._references[2]
 
     @cached_property
     def _references(self) -> tuple[Counter[str], set[str], bool]:
+        """Walk the statement, and return the reference counts, the names read in loops, and whether it has a MATCH."""
         counts: Counter[str] = Counter()
         looped: set[str] = set()
         has_match = False

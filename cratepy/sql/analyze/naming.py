@@ -1,7 +1,8 @@
-"""Names of output columns, and how CrateDB prints an expression: from the syntax tree, so that spellings survive.
+"""Names output columns and formats expressions as CrateDB does.
 
-A call gives the function's name, a column its own, anything else its printed form: ``(a + 1)``, ``CAST(x AS int)``,
-``o['a']``. Source: CrateDB's ``ExpressionFormatter`` as its answers show it.
+Both work on the syntax tree, so that the user's spelling is preserved. A call is named after its function and a column
+after itself. Anything else is named by its formatted text: ``(a + 1)``, ``CAST(x AS int)``, ``o['a']``. The rules are
+those of CrateDB's ``ExpressionFormatter``, as observed in its results.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from cratepy.sql.parse.tree import Node
 
 
 def output_name(node: Node) -> str:
-    """The name of an output column without alias."""
+    """Return the name of an output column that has no alias."""
     match node:
         case tree.Name():
             return node.parts[-1]
@@ -37,12 +38,13 @@ def output_name(node: Node) -> str:
             return printed(node)
 
 
-#: How errors print: names of columns with their relation, types in capitals.
+#: A function that qualifies a column name with its relation. Passing one selects the style of error messages, in which
+#: types are in upper case too.
 Qualify = Callable[[tuple[str, ...]], str]
 
 
 def printed(node: Node, qualify: Qualify | None = None) -> str:
-    """The expression as text; with ``qualify`` as error messages show it, else as output names do."""
+    """Format an expression as SQL text: as in error messages if ``qualify`` is given, otherwise as in output names."""
     match node:
         case tree.NullWord():
             return "NULL"
@@ -231,7 +233,7 @@ def _interval(node: tree.IntervalWord) -> str:
 
 
 def type_text(written: tree.TypeName) -> str:
-    """A type as CAST prints it."""
+    """Format a type name as it was written, for a CAST in an output name."""
     name = f'"{written.name}"' if written.is_quoted else written.name
     if written.arguments:
         name += f"({', '.join(str(argument) for argument in written.arguments)})"
@@ -241,7 +243,7 @@ def type_text(written: tree.TypeName) -> str:
 
 
 def canonical_type_text(written: tree.TypeName) -> str:
-    """A type as error messages print it: its own name, in capitals."""
+    """Format a type for an error message: its canonical name, in upper case."""
     known = TYPE_NAMES.get(written.name)
     if known is None:
         return written.name.upper()
@@ -256,7 +258,7 @@ def canonical_type_text(written: tree.TypeName) -> str:
 
 
 def query_text(query: tree.Query) -> str:
-    """A subquery in an output name, in short."""
+    """Format a subquery in abbreviated form, for an output name."""
     body = query.body
     if not isinstance(body, tree.Select):
         return "SELECT …"

@@ -1,8 +1,8 @@
-"""NOT NULL, DEFAULT and CHECK of parts of object columns: ``o OBJECT AS (a INTEGER DEFAULT 5 NOT NULL)``.
+"""Analyzes NOT NULL, DEFAULT and CHECK on sub-columns, as in ``o OBJECT AS (a INTEGER DEFAULT 5 NOT NULL)``.
 
-In: the columns of a CREATE TABLE as written. Out: the rules as the definition keeps them, by path. They hold where the object is
-there: a NULL object gets no defaults; a part that must not be NULL makes the object one that must be there, as in CrateDB. Parts of
-objects inside arrays have no rules.
+The table definition stores them by path. They apply where the object exists, so a NULL object gets no defaults. As in
+CrateDB, a NOT NULL sub-column also makes the object itself required. Sub-columns of objects inside arrays cannot have
+constraints or defaults.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from cratepy.sql.parse import statement_tree, tree
 
 
 def parts_of(columns: tuple[statement_tree.ColumnDef, ...]) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
-    """The parts that have rules, by path. Raises UnsupportedFeature for rules no part can have."""
+    """Yield the path and declaration of each sub-column that has a constraint or a default.
+
+    Raise UnsupportedFeature for a generated sub-column, and for constraints inside an array.
+    """
     for column in columns:
         if column.type is not None:
             yield from _inside(column.type, (column.name,), is_in_array=column.type.depth > 0)
@@ -26,6 +29,7 @@ def parts_of(columns: tuple[statement_tree.ColumnDef, ...]) -> Iterator[tuple[st
 def _inside(
     written: tree.TypeName, path: tuple[str, ...], *, is_in_array: bool
 ) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
+    """Recursively yield the path and declaration of the sub-columns of a type that have a constraint or a default."""
     for part in written.columns or ():
         inner = (*path, part.name)
         shown = part_path(inner[0], *inner[1:])
@@ -40,20 +44,20 @@ def _inside(
 
 
 def check_no_rules(written: tree.TypeName | None, name: str) -> None:
-    """Raises UnsupportedFeature if parts of a column that is added have rules."""
+    """Raise UnsupportedFeature if a column that ALTER TABLE adds has sub-columns with constraints or defaults."""
     if written is not None:
         for shown, _ in _inside(written, (name,), is_in_array=False):
             raise UnsupportedFeature(f"Constraints on parts of object columns cannot be added: {shown}")
 
 
 def required_parts(columns: tuple[statement_tree.ColumnDef, ...]) -> tuple[str, ...]:
-    """The parts that must not be NULL."""
+    """Return the paths of the sub-columns that are declared NOT NULL."""
     return tuple(path for path, part in parts_of(columns) if part.is_nullable is False)
 
 
 def part_defaults(context: Context, columns: tuple[statement_tree.ColumnDef, ...]) -> tuple[PartDefault, ...]:
-    """The DEFAULTs of parts. Raises SQLParseError, UnsupportedFeature for what cannot be one."""
-    from cratepy.sql.analyze.table_definitions import default_text, written_type  # definitions hold part rules
+    """Return the DEFAULTs of sub-columns. Raise SQLParseError or UnsupportedFeature for an invalid one."""
+    from cratepy.sql.analyze.table_definitions import default_text, written_type  # avoids an import cycle
 
     return tuple(
         PartDefault(path, default_text(context, path, part.default, written_type(context, part)))
@@ -63,5 +67,5 @@ def part_defaults(context: Context, columns: tuple[statement_tree.ColumnDef, ...
 
 
 def part_checks(columns: tuple[statement_tree.ColumnDef, ...]) -> list[tuple[str | None, str | None, tree.Node, str]]:
-    """The CHECKs of parts: path, name, tree and text."""
+    """Return the CHECK constraints of sub-columns as (path, name, syntax tree, SQL text)."""
     return [(path, *check) for path, part in parts_of(columns) for check in part.checks]

@@ -1,6 +1,6 @@
-"""PARTITIONED BY of CREATE TABLE, and ``PARTITION (column = value, …)``, which names one partition of a table.
+"""Analyzes PARTITIONED BY in CREATE TABLE, and ``PARTITION (column = value, …)``, which names one partition.
 
-Words of the errors are CrateDB's (``PartitionPropertiesAnalyzer``, ``AnalyzedTableElements``).
+Error messages follow CrateDB's ``PartitionPropertiesAnalyzer`` and ``AnalyzedTableElements``.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from cratepy.sql.analyze.scope import Scope
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
 
-#: Whose values have one text each.
+#: The types that a partition column may have: those whose values have exactly one string form.
 _KINDS = frozenset(
     {
         *("boolean", "byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"),
@@ -38,7 +38,7 @@ _KINDS = frozenset(
 
 
 def check_partition_column(definition: TableDefinition, name: str, kind: DataType) -> None:
-    """Whether a table may be partitioned by a column or part. Raises SQLParseError."""
+    """Raise SQLParseError if the table cannot be partitioned by this column or sub-column."""
     if kind.kind not in _KINDS:
         raise SQLParseError(f"Cannot use column {name} of type {kind.name} in PARTITIONED BY clause")
     column = definition.column(name)
@@ -55,7 +55,10 @@ def check_partition_column(definition: TableDefinition, name: str, kind: DataTyp
 def partition_values(
     context: Context, table: TableDefinition, clause: statement_tree.PartitionClause
 ) -> PartitionValues:
-    """The values that a PARTITION clause names, in the order of the table's columns. Raises SQLParseError, ConversionError."""
+    """Return the values of a PARTITION clause as strings, in the order of the table's partition columns.
+
+    Raise SQLParseError or ConversionError if the clause does not fit the table.
+    """
     if not table.partitioned_by:
         raise SQLParseError(f"table '{table.name}' is not partitioned")
     written: Mapping[str, tree.Node] = dict(clause)
@@ -71,6 +74,7 @@ def partition_values(
 
 
 def _text(context: Context, node: tree.Node, kind: DataType) -> str | None:
+    """Evaluate a constant of a PARTITION clause to its canonical string, or to None for NULL."""
     a = ExpressionAnalyzer(context, Scope(), place="PARTITION")
     (value,) = context.fold([cast_to(context, a.analyze(node), kind)])
     if not isinstance(value, Literal):
@@ -79,7 +83,7 @@ def _text(context: Context, node: tree.Node, kind: DataType) -> str | None:
 
 
 def partition_condition(clause: statement_tree.PartitionClause) -> tree.Node:
-    """The condition that the rows of the partition satisfy; the clause has been checked."""
+    """Build the condition that selects the rows of a partition. The clause must already be validated."""
     conditions = tuple(
         tree.IsNull(column_node(name), False)
         if isinstance(value, tree.NullWord)
@@ -90,7 +94,7 @@ def partition_condition(clause: statement_tree.PartitionClause) -> tree.Node:
 
 
 def column_node(name: str) -> tree.Node:
-    """A column, or a part such as ``o['k']``, as it is written."""
+    """Build the syntax node that refers to a column, or to a sub-column such as ``o['k']``."""
     base, keys = split_path(name)
     column: tree.Node = tree.Name((base,))
     for key in keys:
@@ -99,7 +103,10 @@ def column_node(name: str) -> tree.Node:
 
 
 def partition_uuid(context: Context, table: TableDefinition, clause: statement_tree.PartitionClause) -> str:
-    """The partition that the clause names. Raises PartitionUnknown, and what :func:`partition_values` does."""
+    """Return the uuid of the partition that the clause names.
+
+    Raise PartitionUnknown if it does not exist, and the errors of :func:`partition_values`.
+    """
     values = partition_values(context, table, clause)
     uuid = partitions_of(context.catalog.state, table.uuid).by_values.get(values)
     if uuid is None:
@@ -108,5 +115,5 @@ def partition_uuid(context: Context, table: TableDefinition, clause: statement_t
 
 
 def is_partitioned_by(table: TableDefinition, column: str) -> bool:
-    """Whether the column, or a part of it, decides about the partition."""
+    """Return True if the table is partitioned by the column or by one of its sub-columns."""
     return any(split_path(name)[0] == column for name in table.partitioned_by)

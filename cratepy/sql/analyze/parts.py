@@ -1,4 +1,4 @@
-"""Parts of values: ``o['k']``, ``a[1]``, ``a[1:2]``, ``(o).k``, each with its declared type."""
+"""Analyzes subscripts, slices and field access: ``o['k']``, ``a[1]``, ``a[1:2]`` and ``(o).k``."""
 
 from __future__ import annotations
 
@@ -49,7 +49,10 @@ def subscript_node(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression:
 def _subscript(
     a: ExpressionAnalyzer, node: tree.Subscript, *, is_before_key: bool
 ) -> tuple[Expression, list[Expression]]:
-    """Return the value, and the array indexes that were applied to an object and wait for a key that gives an array."""
+    """Analyze a subscript, and return its value and the array indexes that are not applied yet.
+
+    An array index on an object is deferred until a later key yields an array.
+    """
     column = _column_of_document(a, node)
     if column is not None:
         return column, []
@@ -85,7 +88,10 @@ def _is_object_without(data_type: DataType, index: Expression) -> bool:
 
 
 def _column_of_that_name(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
-    """A subquery or a view that selects ``o['a']`` has a column of that name, which answers to it."""
+    """Return the column that is literally named like the subscript, or None.
+
+    A subquery or view that selects ``o['a']`` has an output column with that name.
+    """
     base: Node = node
     while isinstance(base, tree.Subscript):
         base = base.base
@@ -98,7 +104,7 @@ def _column_of_that_name(a: ExpressionAnalyzer, node: tree.Subscript) -> Express
 
 
 def _column_of_document(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
-    """``_doc['a']`` is column ``a``, if the table has it: no row is put together to take it apart again."""
+    """Return column ``a`` for ``_doc['a']`` if the table has it, and otherwise None. This avoids building ``_doc``."""
     base, index = node.base, node.index
     if not isinstance(base, tree.Name) or base.parts[-1] != "_doc" or not isinstance(index, tree.StringWord):
         return None
@@ -121,11 +127,12 @@ def field_node(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
 
 
 def attribute(row: Expression, place: int) -> Expression:
+    """Return the expression that reads the attribute at ``index`` from a composite value."""
     return Call("_attribute", (row, Literal(place, INTEGER)), row.type.attributes[place].type)
 
 
 def _part_of(a: ExpressionAnalyzer, base: Expression, index: Expression, node: Node) -> Expression:
-    """``base[index]``: an element of an array or a part of an object, with its declared type."""
+    """Build ``base[index]``, which is an array element or an object's field, with its declared type."""
     base = settled(base)
     kind = base.type.kind
     if kind == "jsonb":
@@ -175,6 +182,7 @@ def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, par
 
 
 def _no_part(a: ExpressionAnalyzer, kind: str, name: str, base: Expression, node: Node) -> ColumnUnknown:
+    """Return the ColumnUnknown error for a key that an object type does not have."""
     if _is_part_of_column(base):
         return ColumnUnknown(f"Column {printed(node)} unknown")
     of_node = node.base if isinstance(node, tree.Subscript | tree.FieldOf) else node
@@ -184,6 +192,11 @@ def _no_part(a: ExpressionAnalyzer, kind: str, name: str, base: Expression, node
 
 
 def _declared_part(a: ExpressionAnalyzer, of: DataType, name: str, base: Expression, node: Node) -> DataType:
+    """Return the declared type of an object's field.
+
+    For an unknown field, return UNDEFINED if the object's policy and the session allow it, and otherwise raise
+    ColumnUnknown.
+    """
     part = of.field(name)
     if part is not None:
         return part
@@ -201,6 +214,7 @@ def _declared_part(a: ExpressionAnalyzer, of: DataType, name: str, base: Express
 
 
 def _is_part_of_column(expression: Expression) -> bool:
+    """Return True if the expression is a column, or a chain of subscripts on a column."""
     while isinstance(expression, Call) and expression.function == "subscript":
         expression = expression.arguments[0]
     return isinstance(expression, Column | OuterColumn)

@@ -1,4 +1,7 @@
-"""Statements of logical replication. A publication or subscription is changed by its owner or the superuser only."""
+"""Analyzes the statements of logical replication.
+
+Only its owner or the superuser may change a publication or subscription.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ from cratepy.sql.parse import statement_tree, tree
 
 
 def replication_statement(context: Context, node: statement_tree.ReplicationStatement) -> AnalyzedDirect:
-    """Raises CrateError."""
+    """Analyze a statement on a publication or subscription. Raise a CrateError if it is invalid or not permitted."""
     match node:
         case statement_tree.PublicationNode():
             if node.action == "create":
@@ -47,7 +50,7 @@ def replication_statement(context: Context, node: statement_tree.ReplicationStat
             oids = _oids(context, node.tables or (), "ALTER PUBLICATION", is_dropped=node.action == "drop")
             return _command(AlterPublication(name=node.name, action=node.action, tables=oids), "ALTER")
         case statement_tree.CreateSubscriptionNode():
-            context.is_cacheable = False  # It has a password.
+            context.is_cacheable = False  # The statement contains a password.
             return AnalyzedDirect(plan=_subscribe(context, node), columns=None, tag="CREATE")
         case statement_tree.AlterSubscriptionNode():
             _check_owner(context, "subscription", node.name)
@@ -78,6 +81,7 @@ def _check_owner(context: Context, kind: str, name: str, *, if_exists: bool = Fa
 def _oids(
     context: Context, names: tuple[tuple[str, ...], ...], operation: str, *, is_dropped: bool = False
 ) -> tuple[int, ...]:
+    """Return the sorted oids of the named tables, after checking that the user may publish them."""
     oids = set()
     for name in names:
         table = context.catalog.relation(name)

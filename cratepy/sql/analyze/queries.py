@@ -1,7 +1,7 @@
-"""Queries: SELECT, VALUES, set operations, WITH; a syntax tree in, a relation and its columns out.
+"""Analyzes a query into a relation and its output columns.
 
-A single SELECT is in ``analyze.selects``; this module does what stands around them: names of WITH, set operations with
-their common types, recursion, ORDER BY over a set operation, LIMIT and OFFSET.
+A single SELECT is handled by ``analyze.selects``. This module handles what surrounds it: WITH, VALUES, set operations
+and their common types, recursion, ORDER BY over a set operation, LIMIT and OFFSET.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ UNORDERED_KINDS = frozenset({"array", "object", "geo_point", "geo_shape", "float
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """A query's relation; its output columns are exactly ``columns``."""
+    """An analyzed query: a relation whose output columns are exactly ``columns``."""
 
     relation: Relation
     columns: tuple[OutputColumn, ...]
@@ -49,11 +49,13 @@ class Result:
 def analyze_query(
     context: Context, query: tree.Query, *, parent: Scope | None, with_names: dict[str, WithBinding]
 ) -> Result:
-    """The query in the scope around it."""
+    """Analyze a query. ``parent`` is the scope of the enclosing query, and ``with_names`` has the
+    visible WITH queries.
+    """
     names = bind_with(query, with_names, parent, WithReaders(query)) if query.with_items else with_names
     body = query.body
     if isinstance(body, tree.Select):
-        from cratepy.sql.analyze.selects import analyze_select  # each holds the other
+        from cratepy.sql.analyze.selects import analyze_select  # avoids an import cycle
 
         result = analyze_select(context, body, query.order_by, parent=parent, with_names=names)
     else:
@@ -112,7 +114,7 @@ def _values(
     columns = tuple(OutputColumn(context.next_id(), f"col{index + 1}", kind) for index, kind in enumerate(types))
     if not a.applies:
         return Result(Values(rows=cast, columns=columns), columns)
-    # Rows with subqueries: each row is a projection over an empty row.
+    # With subqueries, each row becomes a projection over an empty row.
     children = []
     for row, (start, end) in zip(cast, itertools.pairwise(apply_offsets), strict=True):
         items = tuple(Item(context.next_id(), c.name, value) for c, value in zip(columns, row, strict=True))
@@ -134,7 +136,10 @@ def _result_of(relation: Project) -> Result:
 
 
 def _operands(node: tree.SetNode) -> list[tree.QueryBody]:
-    """Operands of a chain of one kind, left to right, without recursion (a long UNION ALL is deep to the left)."""
+    """Flatten consecutive set operations of the same kind into their operands, from left to right.
+
+    This uses no recursion, because a long UNION ALL is a deep left-leaning tree.
+    """
     found: list[tree.QueryBody] = []
     current: tree.QueryBody = node
     while isinstance(current, tree.SetNode) and (current.kind, current.is_all) == (node.kind, node.is_all):
@@ -149,13 +154,16 @@ def _set_operation(
     if node.is_all and node.kind != "union":
         raise UnsupportedFeature(f"{node.kind.upper()} ALL is not supported")
     kind = "union_all" if node.is_all else node.kind
-    # EXCEPT is not associative, but left to right is what a flat list of children means.
+    # EXCEPT is not associative, but a flat list of children is evaluated from left to right.
     results = [_analyze_body(context, body, parent=parent, with_names=with_names) for body in _operands(node)]
     return combine(context, kind, results, node.kind)
 
 
 def combine(context: Context, kind: str, results: list[Result], shown: str) -> Result:
-    """Results of as many columns each, cast to common types, under one set operation."""
+    """Combine queries in one set operation, casting their columns to common types.
+
+    Raise UnsupportedFeature if they differ in their number of columns. ``shown`` names the operation in that error.
+    """
     width = len(results[0].columns)
     if any(len(result.columns) != width for result in results):
         raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
@@ -167,7 +175,7 @@ def combine(context: Context, kind: str, results: list[Result], shown: str) -> R
 
 
 def as_types(context: Context, result: Result, types: list[DataType]) -> Relation:
-    """The result's relation with its columns cast to the types."""
+    """Return the query's relation with its columns cast to the given types."""
     if all(column.type == kind for column, kind in zip(result.columns, types, strict=True)):
         return result.relation
     items: list[Item] = []
@@ -181,7 +189,10 @@ def as_types(context: Context, result: Result, types: list[DataType]) -> Relatio
 
 
 def cast_output(context: Context, relation: Relation, column: Column, kind: DataType) -> Expression:
-    """An output column as another type; a constant of a projection is cast like one (``SELECT '1' UNION ALL SELECT 2``)."""
+    """Cast an output column of a relation to a type.
+
+    If the column is a projected literal, the literal is cast instead, so that ``SELECT '1' UNION ALL SELECT 2`` works.
+    """
     if isinstance(relation, Project):
         for item in relation.items:
             if item.id == column.id and isinstance(item.expression, Literal):
@@ -195,7 +206,10 @@ def cast_output(context: Context, relation: Relation, column: Column, kind: Data
 
 
 def recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
-    """``base UNION [ALL] step``; a query that does not name itself is an ordinary union."""
+    """Analyze a recursive WITH query of the form ``base UNION [ALL] step``.
+
+    A query that does not refer to itself behaves as an ordinary union.
+    """
     item, names, parent = binding.item, binding.names, binding.parent
     body = item.query.body
     assert isinstance(body, tree.SetNode)
@@ -203,7 +217,7 @@ def recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, t
         raise UnsupportedFeature(f"Recursive query '{item.name}' must have the form base UNION [ALL] step")
     base = _analyze_body(context, body.left, parent=parent, with_names=names)
     given = tuple(
-        # The steps may make longer numbers than the base has.
+        # The recursive step may produce numbers with more digits than the base has.
         (item.columns[i] if i < len(item.columns) else column.name, unbounded(column.type))
         for i, column in enumerate(base.columns)
     )
@@ -231,12 +245,12 @@ def recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, t
 
 
 def ordinal(node: tree.Node) -> int | None:
-    """``ORDER BY 2``, ``GROUP BY 1``."""
+    """Return the column position in ``ORDER BY 2`` or ``GROUP BY 1``, or None if the node is no integer literal."""
     return int(node.text) if isinstance(node, tree.NumberWord) and node.text.isdigit() else None
 
 
 def sort_key(expression: Expression, item: tree.SortItem) -> SortKey:
-    """A sort key; NULLs count as larger than everything. Raises UnsupportedFeature for types without order."""
+    """Build a sort key, with NULLs largest by default. Raise UnsupportedFeature for a type without an order."""
     if expression.type.kind in UNORDERED_KINDS:
         raise UnsupportedFeature(
             f"Cannot ORDER BY '{printed(item.expression)}': invalid data type '{expression.type.name}'."
@@ -246,8 +260,8 @@ def sort_key(expression: Expression, item: tree.SortItem) -> SortKey:
 
 
 def _sorted(context: Context, result: Result, order_by: tuple[tree.SortItem, ...]) -> Result:
-    """ORDER BY over a set operation or VALUES: its output columns only."""
-    from cratepy.sql.analyze.scope import DerivedSource  # for expressions over the output
+    """Apply ORDER BY to a set operation or VALUES. The keys can refer only to its output columns."""
+    from cratepy.sql.analyze.scope import DerivedSource  # for expressions over the output columns
 
     pairs: tuple[tuple[str, Expression], ...] = tuple((c.name, Column(c.id, c.name, c.type)) for c in result.columns)
     scope = Scope(sources=[DerivedSource(result.relation, pairs, None)])
@@ -274,12 +288,13 @@ def _limited(context: Context, result: Result, query: tree.Query) -> Result:
         return result
     relation = result.relation
     if isinstance(relation, Project) and isinstance(relation.child, Sort):
-        # Hidden sort columns are cut off last, so that sort and limit stay together.
+        # Put the Limit directly on the Sort, below the projection that removes hidden sort columns.
         return Result(msgspec.structs.replace(relation, child=Limit(relation.child, limit, offset)), result.columns)
     return Result(Limit(relation, limit, offset), result.columns)
 
 
 def _bound(context: Context, node: tree.Node | None) -> Expression | None:
+    """Analyze a LIMIT or OFFSET value as a bigint. Return None if it is absent or NULL."""
     if node is None or isinstance(node, tree.NullWord):
         return None
     a = ExpressionAnalyzer(context, Scope(), place="LIMIT")

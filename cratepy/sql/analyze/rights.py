@@ -1,10 +1,9 @@
-"""What a user must have for statements that are about no relation, or about none that exists yet.
+"""Checks the privileges for statements that do not refer to an existing relation.
 
-In: a statement as it was written. Out: nothing, or MissingPrivilege. Statements on relations are checked where their names are found
-(``catalog.relation`` and ``catalog.table``); each kind of statement stands here all the same, so that none can be forgotten.
-
-These checks come before the analysis, so that its errors tell nothing to a user who may not run the statement.
-:mod:`cratepy.model.authorization` then checks what the finished plan would change.
+Statements on relations are checked when their names are resolved (``catalog.relation`` and ``catalog.table``). Every
+kind of statement is listed here nevertheless, so that none can be forgotten. These checks precede the analysis, so that
+its errors reveal nothing to a user who may not run the statement. :mod:`cratepy.model.authorization` later checks what
+the finished plan would change.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from cratepy.sql.parse import statement_tree, tree
 
 
 def check_rights(context: Context, node: statement_tree.Statement) -> None:
-    """Raises MissingPrivilege."""
+    """Raise MissingPrivilege if the user lacks a cluster-level privilege that this kind of statement requires."""
     access = context.catalog.access
     if access.is_superuser:
         return
@@ -61,7 +60,7 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
         case statement_tree.RestoreSnapshotNode():
             access.require("DDL")
             if not {"all", "metadata", "usermanagement"}.isdisjoint(section.lower() for section in node.sections):
-                access.require("AL")  # they bring users and privileges
+                access.require("AL")  # these sections restore users and privileges
         case (
             tree.Query()
             | statement_tree.CreateTableNode()
@@ -83,19 +82,19 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
         ):
-            pass  # where their relations are found, or the schema of a new one
+            pass  # checked when their relations, or the schema of a new one, are resolved
         case statement_tree.CopyFromNode():
             access.require("FILES")
         case statement_tree.CopyToNode():
             raise MissingPrivilege(f"Only '{SUPERUSER}' may write files")
         case statement_tree.ExplainStatement() | statement_tree.DeclareStatement():
-            pass  # as what is explained or declared
+            pass  # the inner statement is checked
         case statement_tree.ScriptNode() | statement_tree.PrepareNode() | statement_tree.ExecuteNode():
-            pass  # as the statements that they stand for
+            pass  # the statements that they run are checked
         case statement_tree.ReadPublicationNode():
-            pass  # for each table that it reads, when it runs
+            pass  # checked at execution time, for each table that it reads
         case statement_tree.KillStatement():
-            pass  # finds only what is the user's own
+            pass  # affects only the user's own jobs
         case (
             statement_tree.ShowStatement()
             | statement_tree.TransactionStatement()
@@ -105,6 +104,6 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.CopyStreamNode()
             | statement_tree.CopyOtherNode()
         ):
-            pass  # about the session, or about nothing that there is
+            pass  # these affect only the session, or no existing object
         case _:
             assert_never(node)

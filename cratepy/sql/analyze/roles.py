@@ -1,7 +1,7 @@
-"""Users, roles and privileges: their statements become commands for the master.
+"""Analyzes CREATE, ALTER and DROP of users and roles, and GRANT, DENY and REVOKE, into commands for the master.
 
-In: CREATE, ALTER, DROP of a USER or ROLE; GRANT, DENY, REVOKE. Out: plans. A password stays an expression: it may be a parameter, and
-what becomes of it (a verifier) costs milliseconds, so that is done when the statement runs.
+A password stays an expression until the statement runs: it may be a parameter, and deriving its verifier takes
+milliseconds.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ _Node = (
 
 
 def administer_roles(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
-    """The statement's plan and its command tag."""
-    context.is_cacheable = False  # A plan of such a text would be of no use, and the text may hold a password.
+    """Analyze a statement on users, roles or privileges, and return it with its command tag."""
+    context.is_cacheable = False  # Caching the plan would gain nothing, and the SQL text may contain a password.
     match node:
         case statement_tree.CreateRoleNode():
             return _create(context, node), "CREATE"
@@ -61,7 +61,7 @@ def administer_roles(context: Context, node: _Node) -> tuple[AnalyzedStatement, 
 
 
 def check_role(context: Context, name: str) -> None:
-    """Raises RoleUnknown."""
+    """Raise RoleUnknown if no user or role has this name."""
     if name != SUPERUSER and name not in context.catalog.state.roles:
         raise RoleUnknown(f"Role '{name}' does not exist")
 
@@ -86,7 +86,7 @@ def _alter(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStat
     password, jwt, settings = _options(context, node.options)
     role = context.catalog.state.roles.get(node.name)
     if jwt is not None and (role is None or role.jwt is None or role.jwt.iss != jwt.iss):
-        # The node fetches keys from the issuer's address, so users do not choose their own.
+        # The node fetches keys from the issuer's address, so users may not choose their own issuer.
         context.catalog.access.require("AL")
     for name in node.resets:
         _check_option(name)
@@ -106,6 +106,7 @@ def _alter(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStat
 def _options(
     context: Context, options: Sequence[tuple[str, tree.Node]]
 ) -> tuple[Expression | None, JwtIdentity | None, dict[str, SettingValue]]:
+    """Split the options of a user into the password, the JWT identity and the session settings."""
     password: Expression | None = None
     jwt: JwtIdentity | None = None
     settings: dict[str, SettingValue] = {}
@@ -147,7 +148,7 @@ def _jwt(value: Any) -> JwtIdentity | None:
 
 def _privileges(context: Context, node: statement_tree.PrivilegesNode) -> Command:
     grantor, is_revoked = context.session.user, node.verb == "revoke"
-    # A role of that name goes before a permission of the nodes.
+    # If a role has the same name as a node permission, the name means the role.
     known = _PERMISSIONS | {
         p.lower(): p for p in NODE_PERMISSIONS if not node.kind and p.lower() not in context.catalog.state.roles
     }
@@ -164,7 +165,8 @@ def _privileges(context: Context, node: statement_tree.PrivilegesNode) -> Comman
     objects = [_securable(context, node, name) for name in node.objects] or [Securable()]
     for on in objects:
         for permission in permissions:
-            context.catalog.access.require(permission, on.schema, on.relation)  # Nobody gives what he does not have.
+            # A user can grant only privileges that the user has.
+            context.catalog.access.require(permission, on.schema, on.relation)
     return ChangePrivileges(
         privileges=tuple(Privilege(p, on, node.verb == "deny", grantor) for on in objects for p in permissions),
         roles=node.roles,
@@ -173,7 +175,7 @@ def _privileges(context: Context, node: statement_tree.PrivilegesNode) -> Comman
 
 
 def _securable(context: Context, node: statement_tree.PrivilegesNode, name: tuple[str, ...]) -> Securable:
-    """The object; one that is gone can still be revoked from."""
+    """Resolve the schema, table or view of a GRANT, DENY or REVOKE. REVOKE also accepts one that no longer exists."""
     if name[0] in OPEN_SCHEMAS:
         raise UnsupportedFeature(f"GRANT/DENY/REVOKE Privileges on {name[0]} is not supported")
     if node.kind == "schema":

@@ -1,6 +1,7 @@
-"""Expressions in a schema: their text as it is stored, and the text analyzed again where it is used.
+"""Converts the expressions in a table definition to stored SQL text, and analyzes that text where it is used.
 
-DEFAULT, GENERATED and CHECK are kept as SQL with every column name quoted (CrateDB prints them so in SHOW CREATE TABLE).
+DEFAULT, GENERATED and CHECK expressions are stored with every column name quoted, which is how CrateDB prints them in
+SHOW CREATE TABLE.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.queries import parse_qualified_name
 from cratepy.sql.parse.tokens import cursors
 
-#: Before a stored text, to make a statement of it.
+#: The prefix that turns a stored expression into a statement that can be parsed.
 _SELECT: Final = "SELECT "
 _IDENTIFIER: Final = re.compile(r'[^\W\d][\w@$]*|"(?:[^"]|"")*"')
 
@@ -56,7 +57,9 @@ def stored_text(context: Context, text: str) -> str:
 
 
 def _with_full_names(context: Context, text: str) -> str:
-    """The text with the schemas of what users have defined, so that it means the same under every search path."""
+    """Qualify user-defined functions and types with their schemas, so that the SQL is independent of
+    the search path.
+    """
     (cursor,) = cursors(text)
     pieces, place, previous = [], 0, ""
     while cursor.key:
@@ -78,17 +81,17 @@ def _with_full_names(context: Context, text: str) -> str:
 
 
 def names_in(text: str) -> frozenset[str]:
-    """The columns that a stored text names."""
+    """Return the names of the columns that a stored expression refers to."""
     return frozenset(name.parts[-1] for name in column_references(_parsed(text)))
 
 
 def shown_text(text: str) -> str:
-    """A stored text as output names show expressions."""
+    """Format a stored expression in the style of output column names."""
     return printed(_parsed(text))
 
 
 def renamed_text(text: str, old: str, new: str) -> str:
-    """A stored text with another name of a column."""
+    """Return a stored expression's SQL with every reference to column ``old`` renamed to ``new``."""
     pieces: list[str] = []
     place = 0
     offset = len(_SELECT)
@@ -102,6 +105,7 @@ def renamed_text(text: str, old: str, new: str) -> str:
 
 
 def column_references(node: Any) -> list[tree.Name]:
+    """Return all column name nodes in a syntax tree."""
     found: list[tree.Name] = []
     stack: list[Any] = [node]
     while stack:
@@ -123,7 +127,7 @@ def _without_outer_parentheses(text: str) -> str:
 
 
 def _closes_last(text: str) -> bool:
-    """Return whether the first parenthesis is closed by the last character. Those in names and comments do not count."""
+    """Return True if the first parenthesis is closed by the last character, ignoring those in names and comments."""
     (cursor,) = cursors(text)
     depth = 0
     while depth := depth + (cursor.key == "(") - (cursor.key == ")"):
@@ -141,7 +145,7 @@ def _parsed(text: str) -> tree.Node:
 
 
 def _analyze_stored(a: ExpressionAnalyzer, text: str) -> Expression:
-    """Analyzes a stored expression. A user of the table needs no privilege on the functions and types in it."""
+    """Analyze a stored expression. A user of the table needs no privilege on the functions and types in it."""
     catalog = a.context.catalog
     catalog.is_in_stored_expression = True
     try:
@@ -151,7 +155,7 @@ def _analyze_stored(a: ExpressionAnalyzer, text: str) -> Expression:
 
 
 def table_scope(context: Context, definition: TableDefinition, alias: str | None = None) -> tuple[Scope, TableSource]:
-    """A scope of one table whose columns have their oids as ids."""
+    """Return a scope that contains only this table, and its source. The ids of its columns are their oids."""
     source = TableSource(
         context,
         definition,
@@ -168,7 +172,7 @@ def default_expression(context: Context, text: str, target: DataType) -> Express
 
 
 def defaults(context: Context, definition: TableDefinition, targets: tuple[str, ...]) -> tuple[Item, ...]:
-    """Defaults of the columns that are no targets, and of parts of object columns (named by path)."""
+    """Return the default expressions of the columns that are not in ``targets``, and of all sub-columns (by path)."""
     of_columns = tuple(
         Item(column.oid, column.name, value)
         for column in definition.columns
@@ -178,7 +182,10 @@ def defaults(context: Context, definition: TableDefinition, targets: tuple[str, 
 
 
 def column_default(context: Context, definition: TableDefinition, column: ColumnDefinition) -> Expression | None:
-    """What a column is that is left out; an object whose parts have defaults is there for them."""
+    """Return the default expression for a column that an INSERT omits, or None if it has none or uses a sequence.
+
+    An object whose sub-columns have defaults gets ``{}``, so that those defaults apply.
+    """
     if is_numbered(column):
         return None
     if column.default_sql is not None:
@@ -194,12 +201,12 @@ def _part_default(context: Context, definition: TableDefinition, part: PartDefau
     kind = None if column is None else column.type
     for key in keys:
         kind = None if kind is None else kind.field(key)
-    assert kind is not None, f"no part {part.path}"
+    assert kind is not None, f"no sub-column {part.path}"
     return Item(context.next_id(), part.path, default_expression(context, part.sql, kind))
 
 
 def generated(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
-    """Generated columns, over columns by oid."""
+    """Return the expressions of the table's generated columns. They refer to other columns by oid."""
     items: list[Item] = []
     scope, _ = table_scope(context, definition)
     for column in definition.columns:
@@ -211,7 +218,7 @@ def generated(context: Context, definition: TableDefinition) -> tuple[Item, ...]
 
 
 def partition_columns(context: Context, definition: TableDefinition) -> tuple[PartitionColumn, ...]:
-    """The PARTITIONED BY columns, with the expressions of those that are generated."""
+    """Return the PARTITIONED BY columns, with the expressions of those that are generated."""
     if not definition.partitioned_by:
         return ()
     expressions = {item.name: item.expression for item in generated(context, definition)}
@@ -222,7 +229,10 @@ def partition_columns(context: Context, definition: TableDefinition) -> tuple[Pa
 
 
 def checks(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
-    """CHECK constraints and NOT NULL of parts, over columns by oid; the item's name is the constraint's, or the part's path."""
+    """Return the conditions of the table's CHECK constraints and NOT NULL sub-columns. They refer to columns by oid.
+
+    Each item is named after its constraint, or after the sub-column's path.
+    """
     items: list[Item] = []
     scope, _ = table_scope(context, definition)
     for check in definition.checks:

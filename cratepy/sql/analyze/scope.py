@@ -1,8 +1,8 @@
-"""Scopes: which names mean which columns at a place of a query.
+"""Resolves column names against the relations that are visible at one point of a query.
 
-A scope holds the relations of one FROM; a name not found there is looked for in the scope around (a correlated
-subquery), where it becomes an OuterColumn. Columns of a table get an id when they are first named, so that a scan
-reads only what the statement names.
+A scope holds the relations of one FROM clause. A name that is not found there is looked up in the enclosing scope (a
+correlated subquery) and becomes an OuterColumn. A table's column gets an id when it is first referenced, so that a scan
+reads only the columns that the statement uses.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ class TableSource:
     alias: str | None
     schema: str | None
     by_oid: bool = False
-    #: Names given to the columns by ``AS t (a, b)``: new name → real name.
+    #: The column aliases of ``AS t (a, b)``, mapped to the real column names.
     renamed: dict[str, str] = field(default_factory=dict)
     used: dict[str, ScanColumn] = field(default_factory=dict)
-    #: The MATCHes over this table and their columns, in step.
+    #: The MATCH predicates on this table, each with its virtual column.
     matches: list[tuple[TextMatch, ScanColumn]] = field(default_factory=list)
-    #: See :attr:`Scan.partition_columns`.
+    #: The value for :attr:`Scan.partition_columns`.
     partition_columns: tuple[PartitionColumn, ...] = ()
     _types: dict[str, tuple[DataType, int]] = field(default_factory=dict)
 
@@ -65,7 +65,7 @@ class TableSource:
             self._types = {name: (data_type, 0) for name, data_type in self.definition.columns}
 
     def names(self) -> Iterator[str]:
-        """The columns of ``*``."""
+        """Return the names of the columns that ``*`` expands to, with aliases applied."""
         if not self.renamed:
             return iter(self._types)
         given = {real: name for name, real in self.renamed.items()}
@@ -79,7 +79,7 @@ class TableSource:
         self.renamed = dict(zip(names, self._types, strict=False))
 
     def real_name(self, name: str) -> str | None:
-        """The table's own name of a column; None if there is none of that name."""
+        """Return the real name of the column that a name or alias refers to, or None if there is none."""
         real = self.renamed.get(name)
         if real is None and name in self.renamed.values():
             return None
@@ -87,6 +87,7 @@ class TableSource:
         return real if real in self._types else None
 
     def find(self, name: str) -> list[Expression]:
+        """Return the column with this name as a list of one, or [] if there is none. The scan will read it."""
         real = self.real_name(name)
         if real is None:
             return []
@@ -97,6 +98,7 @@ class TableSource:
         return [Column(found.id, found.name, found.type)]
 
     def _use(self, name: str, data_type: DataType, oid: int) -> ScanColumn:
+        """Assign an id to a column and add it to the columns that the scan reads."""
         is_user = isinstance(self.definition, TableDefinition)
         column_id = oid if self.by_oid else self.context.next_id()
         column = ScanColumn(column_id, name, data_type, f"c{oid}" if is_user else name)
@@ -104,7 +106,10 @@ class TableSource:
         return column
 
     def find_system(self, name: str) -> list[Expression]:
-        """A system column of a user table: ``_id``, ``_score``, …; PostgreSQL's ``tableoid`` of any table."""
+        """Return the system column with this name as a list of one, or [] if there is none.
+
+        User tables have ``_id``, ``_score`` and so on. Every table has PostgreSQL's ``tableoid``.
+        """
         if name == "tableoid":
             return [Literal(self._oid(), INTEGER)]
         if name not in SYSTEM_COLUMNS or not isinstance(self.definition, TableDefinition):
@@ -119,7 +124,7 @@ class TableSource:
         return [Column(found.id, found.name, found.type)]
 
     def add_match(self, match: TextMatch) -> Column:
-        """The column that says whether a row of the table satisfies the match."""
+        """Add a MATCH to the table's scan, and return the boolean column that holds its result for each row."""
         match = msgspec.structs.replace(match, source=f"{MATCH_SOURCE_PREFIX}{len(self.matches)}")
         column = ScanColumn(self.context.next_id(), match.name, BOOLEAN, match.source)
         self.matches.append((match, column))
@@ -131,7 +136,7 @@ class TableSource:
         return system_relation_oids()[self.definition.name]
 
     def relation(self) -> Relation:
-        """The scan of the columns named so far; made when all expressions have been analyzed."""
+        """Build the scan of the columns referenced so far. Call this after all expressions have been analyzed."""
         columns = tuple(self.used.values())
         if isinstance(self.definition, TableDefinition):
             return Scan(
@@ -153,7 +158,7 @@ class DerivedSource:
     columns: tuple[tuple[str, Expression], ...]
     alias: str | None
     schema: str | None = None
-    #: A function's only column also answers to the alias.
+    #: True for a table function, whose only column can also be referenced by the alias.
     is_function: bool = False
     #: Columns that can be named, but that ``*`` leaves out.
     hidden: dict[str, Expression] = field(default_factory=dict)
@@ -165,6 +170,7 @@ class DerivedSource:
         return [column for known, column in self.columns if known == name]
 
     def find_system(self, name: str) -> list[Expression]:
+        """Return a hidden column, or a function's only column by its alias, as a list of one; otherwise []."""
         if self.is_function and len(self.columns) == 1 and name == self.alias:
             return [self.columns[0][1]]
         return [self.hidden[name]] if name in self.hidden else []
@@ -178,15 +184,15 @@ Source = TableSource | DerivedSource
 
 @dataclass(slots=True)
 class WithBinding:
-    """What a name of WITH stands for: a query in the scope it was written in, or the last round of a recursion."""
+    """The meaning of a WITH name: a query in the scope of its definition, or the previous iteration of a recursion."""
 
     item: tree.WithItem
     names: dict[str, WithBinding]
-    #: What is around the query with the WITH: a WITH in a subquery may name columns of the outer query.
+    #: The scope around the query that has the WITH. A WITH in a subquery may refer to columns of the outer query.
     parent: Scope | None = None
     is_recursive: bool = False
     reference: tuple[tuple[str, DataType], ...] | None = None
-    #: The rows that an earlier step of the statement has given: an array of records.
+    #: The rows that an earlier step of the statement returned, as an array of records.
     rows: Parameter | None = None
     readers: WithReaders | None = None
     #: The number and the columns of the query, once its first reader has decided to materialize it.
@@ -195,7 +201,10 @@ class WithBinding:
 
 @dataclass(slots=True)
 class Scope:
-    """``merged`` are the columns of USING: name → the column both sides share."""
+    """The relations and WITH queries that names can refer to at one level of a query.
+
+    ``merged`` maps each USING column to the expression that both sides of the join share.
+    """
 
     sources: list[Source] = field(default_factory=list)
     parent: Scope | None = None
@@ -206,7 +215,10 @@ class Scope:
     excluded: dict[str, Expression] | None = None
 
     def resolve(self, parts: tuple[str, ...], shown: str | None = None) -> Expression:
-        """The column of that name. Raises ColumnUnknown, RelationUnknown, AmbiguousColumn."""
+        """Return the column that a name refers to, searching enclosing scopes too.
+
+        Raise ColumnUnknown, RelationUnknown or AmbiguousColumn if there is not exactly one.
+        """
         if self.excluded is not None and parts[:-1] == ("excluded",):
             return self._resolve_excluded(parts[-1])
         scope: Scope | None = self
@@ -247,7 +259,7 @@ class Scope:
         return found[0] if found else None
 
     def column_of_document(self, qualifier: tuple[str, ...], name: str) -> Expression | None:
-        """The column that ``_doc['name']`` means; None if that is not clear here."""
+        """Return the column that ``_doc['name']`` refers to, or None unless exactly one user table is in question."""
         candidates = [source for source in self.sources if not qualifier or is_called(source, qualifier)]
         if len(candidates) != 1 or candidates[0].find("_doc"):
             return None
@@ -258,7 +270,9 @@ class Scope:
         return found[0] if len(found) == 1 else None
 
     def qualified(self, parts: tuple[str, ...]) -> str:
-        """A column's name as error messages show it: with its relation, and that with its schema unless it is an alias."""
+        """Return a column's name for error messages: qualified by its relation, and by the schema unless that is
+        aliased.
+        """
         scope: Scope | None = self
         while scope is not None:
             for source in scope.sources:
@@ -269,7 +283,7 @@ class Scope:
         return parts[-1]
 
     def star(self, qualifier: tuple[str, ...]) -> list[tuple[str, Expression]]:
-        """The columns of ``*`` or ``t.*``."""
+        """Expand ``*`` or ``t.*`` to (name, column) pairs."""
         if not qualifier:
             expanded = list(self.merged.items())
             for source in self.sources:
@@ -292,7 +306,7 @@ def _all_columns(source: Source) -> list[tuple[str, Expression]]:
 
 
 def with_match(scan: Scan, match: TextMatch, column_id: int) -> tuple[Scan, Column]:
-    """The scan with the match, and the column that says whether a row satisfies it."""
+    """Return the scan with a MATCH added, and the boolean column that holds its result for each row."""
     match = msgspec.structs.replace(match, source=f"{MATCH_SOURCE_PREFIX}{len(scan.matches)}")
     column = ScanColumn(column_id, match.name, BOOLEAN, match.source)
     new = msgspec.structs.replace(scan, columns=(*scan.columns, column), matches=(*scan.matches, match))
@@ -300,6 +314,7 @@ def with_match(scan: Scan, match: TextMatch, column_id: int) -> tuple[Scan, Colu
 
 
 def is_called(source: Source, qualifier: tuple[str, ...]) -> bool:
+    """Return True if a qualifier such as ``t`` or ``schema.t`` refers to this FROM item."""
     if source.alias != qualifier[-1]:
         return False
     if len(qualifier) > 1 and source.schema != qualifier[-2]:
@@ -308,7 +323,7 @@ def is_called(source: Source, qualifier: tuple[str, ...]) -> bool:
 
 
 def as_outer(expression: Expression) -> Expression:
-    """A column of an outer scope, as the subquery names it."""
+    """Rewrite the columns of an expression as OuterColumns, which is how a subquery refers to an enclosing scope."""
     if isinstance(expression, Column):
         return OuterColumn(expression.id, expression.name, expression.type)
     return map_parts(expression, as_outer)

@@ -1,23 +1,21 @@
-"""One SELECT: from its clauses to a tree of operators.
+"""Turns the clauses of one SELECT into a tree of operators.
 
-::
+  Project          output columns only            (if ORDER BY needs more than the select list)
+  └ Sort
+    └ Project      select list + hidden sort keys
+      └ ProjectSet         set-returning functions
+        └ WindowCalculation        (a subquery compared with a window function is above it)
+          └ Apply …        subqueries of the select list and ORDER BY
+            └ Filter       HAVING
+              └ Aggregation
+                └ Apply …  subqueries in aggregates and group keys
+                  └ Filter       WHERE
+                    └ Apply …    subqueries of WHERE
+                      └ FROM
 
-    Project          output columns only            (if ORDER BY needs more than the select list)
-    └ Sort
-      └ Project      select list + hidden sort keys
-        └ ProjectSet         set-returning functions
-          └ WindowCalculation        (a subquery compared with a window function is above it)
-            └ Apply …        subqueries of the select list and ORDER BY
-              └ Filter       HAVING
-                └ Aggregation
-                  └ Apply …  subqueries in aggregates and group keys
-                    └ Filter       WHERE
-                      └ Apply …    subqueries of WHERE
-                        └ FROM
-
-Expressions are analyzed over the columns of FROM first; then group keys and aggregates are taken out of them and replaced
-by columns of the Aggregation, and windows by columns of the WindowCalculation. What is left must not name a column that
-is no group key.
+Expressions are first analyzed over the columns of FROM. Group keys and aggregates in them are then replaced by columns
+of the Aggregation, and window functions by columns of the WindowCalculation. In a grouped query, what remains must not
+refer to a column that is not a group key.
 """
 
 from __future__ import annotations
@@ -72,7 +70,7 @@ class Output:
 
 @dataclass(slots=True)
 class Clauses:
-    """What is known of the SELECT while it is put together."""
+    """The analyzed clauses of a SELECT, collected while its operator tree is built."""
 
     context: Context
     source: FromClause
@@ -82,7 +80,7 @@ class Clauses:
     sets: list[Item] = field(default_factory=list)
     group_keys: list[tuple[Expression, str]] = field(default_factory=list)
     having: Expression | None = None
-    #: The condition of QUALIFY or of DISTINCT ON, which is asked after the window functions.
+    #: The condition for QUALIFY or DISTINCT ON, which is evaluated after the window functions.
     qualify: Expression | None = None
     has_aggregate: bool = False
     has_window: bool = False
@@ -97,7 +95,7 @@ def analyze_select(
     parent: Scope | None,
     with_names: dict[str, WithBinding],
 ) -> Result:
-    """The SELECT as a relation whose output columns are the select list."""
+    """Analyze one SELECT into a relation whose output columns are its select list."""
     spend(100)
     source = analyze_from(context, select.tables, parent=parent, with_names=with_names)
     windows = _windows(select)
@@ -111,7 +109,7 @@ def analyze_select(
         _qualify(clauses, select.qualify, windows)
     if select.distinct_on:
         _distinct_on(clauses, select.distinct_on, windows)
-    # From here on no expression is analyzed any more, so the scans know their columns.
+    # All expressions are analyzed now, so the scans know which columns to read.
     relation = source.relation()
     if where is not None:
         relation = Filter(with_applies(relation, where[1]), where[0])
@@ -132,6 +130,7 @@ def _windows(select: tree.Select) -> dict[str, tree.WindowDef]:
 
 
 def _where(context: Context, scope: Scope, select: tree.Select) -> tuple[Expression, list[PendingApply]] | None:
+    """Return the analyzed WHERE condition with its pending subqueries, or None if there is no WHERE."""
     if select.where is None:
         return None
     a = ExpressionAnalyzer(context, scope, place="WHERE")
@@ -157,6 +156,7 @@ def _select_list(clauses: Clauses, select: tree.Select, windows: dict[str, tree.
 
 
 def _collect(clauses: Clauses, a: ExpressionAnalyzer) -> None:
+    """Add the subqueries, set-returning calls and aggregate and window flags that ``a`` found to ``clauses``."""
     clauses.applies.extend(a.applies)
     clauses.sets.extend(a.sets)
     clauses.has_aggregate = clauses.has_aggregate or a.has_aggregate
@@ -191,7 +191,10 @@ def _add_group_key(clauses: Clauses, expression: Expression, name: str) -> None:
 
 
 def _group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, str]:
-    """A group key: ordinal, input column, alias, or any expression, in this order."""
+    """Resolve a GROUP BY item to its expression and name.
+
+    An integer is a position in the select list. A name is an input column, or else an alias.
+    """
     position = ordinal(node)
     if position is not None:
         if not 1 <= position <= len(clauses.outputs):
@@ -211,6 +214,7 @@ def _group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, str]:
 
 
 def _alias(clauses: Clauses, node: tree.Node) -> Output | None:
+    """Return the select list item whose alias the node names, or None."""
     if isinstance(node, tree.Name) and len(node.parts) == 1:
         for output in clauses.outputs:
             if output.alias == node.parts[0]:
@@ -253,7 +257,7 @@ def _order_by(clauses: Clauses, order_by: tuple[tree.SortItem, ...], windows: di
 
 
 def _qualify(clauses: Clauses, condition: tree.Node, windows: dict[str, tree.WindowDef]) -> None:
-    """A name in it is a column of FROM or else an alias of the select list."""
+    """Analyze a QUALIFY condition. A name in it is a column of FROM, or else an alias from the select list."""
     scope = clauses.source.scope
     given = {name for source in scope.sources for name in source.names()}
     aliases = {out.alias: out.expression for out in clauses.outputs if out.alias and out.alias not in given}
@@ -267,7 +271,10 @@ def _qualify(clauses: Clauses, condition: tree.Node, windows: dict[str, tree.Win
 
 
 def _distinct_on(clauses: Clauses, written: tuple[tree.Node, ...], windows: dict[str, tree.WindowDef]) -> None:
-    """Keep the first row of each group, by ``row_number()``. The expressions are read as those of ORDER BY are."""
+    """Analyze DISTINCT ON as a ``row_number()`` filter that keeps the first row of each group.
+
+    Its expressions are resolved like those of ORDER BY.
+    """
     order, clauses.sort = clauses.sort, []
     _order_by(clauses, tuple(map(tree.SortItem, written)), windows)
     groups, clauses.sort = tuple(expression for expression, _ in clauses.sort), order
@@ -283,17 +290,18 @@ def _distinct_on(clauses: Clauses, written: tuple[tree.Node, ...], windows: dict
 
 
 def row_number(groups: tuple[Expression, ...], order: tuple[SortKey, ...] = ()) -> Window:
-    """The number of a row in its group."""
+    """Build ``row_number() OVER (PARTITION BY groups ORDER BY order)``."""
     result = registry.resolve_window("row_number", ()).result_type
     return Window("row_number", (), result, partition_by=groups, order_by=order)
 
 
 def is_first(number: Expression) -> Expression:
+    """Build the condition ``number = 1``."""
     return Call("op_=", (number, Literal(1, number.type)), BOOLEAN)
 
 
 def _named_output(clauses: Clauses, node: tree.Node) -> Output | None:
-    """An output column by its name: aliases come before input columns in ORDER BY."""
+    """Return the output column that an ORDER BY name refers to, or None. Aliases take precedence over input columns."""
     alias = _alias(clauses, node)
     if alias is not None:
         return alias
@@ -308,7 +316,7 @@ def _named_output(clauses: Clauses, node: tree.Node) -> Output | None:
 
 
 def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
-    """Put the Aggregation over the relation and make all later expressions read its columns."""
+    """Add the Aggregation and HAVING to the relation, and rewrite all later expressions to read its columns."""
     keys: list[Item] = []
     key_columns: dict[bytes, Column] = {}
     for expression, name in clauses.group_keys:
@@ -325,7 +333,7 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
     dependent = _dependent_columns(clauses, set(plain_keys))
 
     def keep(column: Column) -> None:
-        """Have a column that is the same in all rows of a group; under its own id, for subqueries name it, too."""
+        """Pass on a column that is constant within each group. It keeps its id, because subqueries may refer to it."""
         aggregates.append(Item(column.id, column.name, Aggregate("any_value", (column,), column.type)))
         plain_keys[column.id] = column
 
@@ -333,7 +341,7 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
         if isinstance(expression, Column) and expression.id not in plain_keys and expression.id in dependent:
             keep(dependent[expression.id])
         if isinstance(expression, Column) and expression.id in plain_keys:
-            # It may have another type here: a varchar(3) is read as text where it is compared.
+            # The type may differ here: a varchar(3) is read as text where it is compared.
             return msgspec.structs.replace(plain_keys[expression.id], type=expression.type)
         if not isinstance(expression, Aggregate | Window):
             key = key_columns.get(key_of(expression))
@@ -360,7 +368,8 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
     clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
     operands: dict[int, Expression | None] = {}
     for apply in reversed(clauses.applies):
-        # Operands may bring new aggregates, and these need subqueries beneath them; a subquery's users come after it.
+        # An operand may add aggregates, whose subqueries go below the Aggregation. Iterate in reverse, because a
+        # subquery's users come after it.
         if all(one.id != apply.id for one in _split_applies(clauses, keys, aggregates)[0]):
             operands[apply.id] = None if apply.operand is None else replaced(apply.operand)
     early, late = _split_applies(clauses, keys, aggregates)
@@ -385,7 +394,7 @@ def _ungrouped(name: str) -> GroupingError:
 
 
 def _dependent_columns(clauses: Clauses, grouped: set[int]) -> dict[int, Column]:
-    """The columns of tables whose whole primary key is among the group keys: one row for each group."""
+    """Return, by id, the columns of tables whose whole primary key is grouped. They are constant within a group."""
     found: dict[int, Column] = {}
     for source in clauses.source.scope.sources:
         if isinstance(source, TableSource) and isinstance(source.definition, TableDefinition):
@@ -396,7 +405,7 @@ def _dependent_columns(clauses: Clauses, grouped: set[int]) -> dict[int, Column]
 
 
 def _check_outer_columns(relation: Relation, late: list[PendingApply], key_ids: set[int]) -> None:
-    """A subquery above the Aggregation can only name group keys."""
+    """Raise GroupingError if a subquery above the Aggregation refers to a column that is not a group key."""
     if not late:
         return
     hidden = {column.id: column.name for column in output_columns(relation) if column.id not in key_ids}
@@ -413,12 +422,16 @@ def _aggregate_name(aggregate: Aggregate) -> str:
 def _split_applies(
     clauses: Clauses, keys: list[Item], aggregates: list[Item]
 ) -> tuple[list[PendingApply], list[PendingApply]]:
-    """Subqueries used by group keys and inside aggregates go beneath the Aggregation, the others above."""
+    """Split the subqueries into those below the Aggregation (used by group keys or aggregates) and those above it."""
     return _apart(clauses.applies, {i for item in (*keys, *aggregates) for i in column_ids(item.expression)})
 
 
 def _apart(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingApply], list[PendingApply]]:
-    """The subqueries with these columns, with those that their operands need, and the others; an operand's comes first."""
+    """Split the subqueries into those needed to compute the columns ``ids``, and the rest.
+
+    The first group includes subqueries that the operands of its members use. The order is kept: dependencies come
+    first.
+    """
     needed = set(ids)
     for apply in reversed(applies):
         if apply.id in needed and apply.operand is not None:
@@ -426,10 +439,11 @@ def _apart(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingAppl
     return [one for one in applies if one.id in needed], [one for one in applies if one.id not in needed]
 
 
-# --- windows, sets, projection ---------------------------------------------------------------------------------------
+# --- window functions, set-returning functions, projection ------------------------------------------------------------
 
 
 def _projected(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> Result:
+    """Add the remaining operators: windows, set-returning functions, QUALIFY, projection, DISTINCT and sorting."""
     relation = _with_windows(clauses, relation) if clauses.has_window else with_applies(relation, clauses.applies)
     relation = _with_sets(clauses, relation)
     if clauses.qualify is not None:
@@ -476,7 +490,7 @@ def _distinct(
     columns: tuple[OutputColumn, ...],
     by_key: dict[bytes, Column],
 ) -> Result:
-    """DISTINCT is an Aggregation by the whole select list; ORDER BY can only name what is in it."""
+    """Plan SELECT DISTINCT as an Aggregation by the whole select list. ORDER BY can only use items of that list."""
     result: Relation = Project(relation, tuple(items))
     passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
     for column in columns:
@@ -495,7 +509,11 @@ def _distinct(
 
 
 def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
-    """Subqueries go beneath the window functions, which may use them, but for those compared with a window function."""
+    """Add the WindowCalculation and the pending subqueries to the relation.
+
+    Subqueries go below the window functions, which may use them, except for those that are compared with a window
+    function.
+    """
     windows: list[Item] = []
     known: dict[bytes, Column] = {}
 
@@ -531,12 +549,12 @@ def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
 
 
 def _with_sets(clauses: Clauses, relation: Relation) -> Relation:
-    """Set-returning functions; one whose argument is another's column goes above it."""
+    """Add ProjectSet operators for the set-returning calls. A call that uses another's result goes above it."""
     waiting = list(clauses.sets)
     while waiting:
         open_ids = {item.id for item in waiting}
         ready = [item for item in waiting if not column_ids(item.expression) & open_ids]
-        assert ready, "set-returning functions cannot need each other"
+        assert ready, "set-returning functions cannot depend on each other in a cycle"
         relation = ProjectSet(relation, tuple(ready))
         waiting = [item for item in waiting if item not in ready]
     return relation

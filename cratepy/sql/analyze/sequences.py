@@ -1,4 +1,4 @@
-"""Sequences: their DDL, and which columns of an INSERT take numbers from them."""
+"""Analyzes DDL for sequences, and finds the columns of an INSERT that take their values from a sequence."""
 
 from __future__ import annotations
 
@@ -32,8 +32,9 @@ Numbered = dict[str, SequenceDefinition]
 
 
 def _options(written: statement_tree.SequenceClauses, kind: DataType) -> SequenceOptions:
+    """Validate the clauses of a sequence, and return its options with the defaults filled in."""
     if not kind.is_integer:
-        raise BadRequest(f"A sequence gives whole numbers, not {kind.name}")
+        raise BadRequest(f"The type of a sequence must be an integer type, not {kind.name}")
     (low, high), step = INTEGER_RANGES[kind.kind], written.increment
     minimum = (1 if step > 0 else low) if written.minvalue is None else written.minvalue
     maximum = (high if step > 0 else -1) if written.maxvalue is None else written.maxvalue
@@ -48,6 +49,7 @@ def _options(written: statement_tree.SequenceClauses, kind: DataType) -> Sequenc
 
 
 def identity_of(written: statement_tree.ColumnDef, kind: DataType) -> Identity | None:
+    """Return the identity of a serial or identity column, or None for any other column."""
     if written.identity is None:
         return None
     if written.default is not None or written.generated is not None:
@@ -56,6 +58,7 @@ def identity_of(written: statement_tree.ColumnDef, kind: DataType) -> Identity |
 
 
 def _sequence(context: Context, name: tuple[str, ...], permission: Permission) -> SequenceDefinition:
+    """Return the sequence with this name, after checking that the user has the permission on it."""
     found = context.catalog.sequence(name)
     if found is None:
         raise RelationUnknown(f"Sequence '{'.'.join(name)}' unknown")
@@ -64,6 +67,7 @@ def _sequence(context: Context, name: tuple[str, ...], permission: Permission) -
 
 
 def create_or_restart(context: Context, node: statement_tree.SequenceNode) -> Plan:
+    """Return the plan for CREATE SEQUENCE or ALTER SEQUENCE … RESTART."""
     clauses = node.clauses
     if node.action == "create":
         name = context.catalog.new_relation(node.name)
@@ -89,13 +93,13 @@ def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSeque
     for sequence in found:
         if sequence.owner is not None:
             raise DependentObjects(
-                f"Sequence {sequence.name} goes with column {sequence.column} of {sequence.table} only"
+                f"Sequence {sequence.name} belongs to column {sequence.column} of {sequence.table} and cannot be dropped alone"
             )
     return DropSequences(keys=tuple(sequence.key for sequence in found), cascade=node.cascade)
 
 
 def restarting_truncate(context: Context, node: statement_tree.DeleteNode) -> ScriptPlan | None:
-    """TRUNCATE … RESTART IDENTITY of a table with sequences; None for any other DELETE."""
+    """Return a script for TRUNCATE … RESTART IDENTITY on a table with sequences, or None for any other DELETE."""
     owned = own_sequences([context.catalog.table(node.name, "DELETE")] if node.restarts_identity else [])
     restarts = [f"ALTER SEQUENCE {quoted_name(one.name.schema, one.name.name)} RESTART" for one in owned]
     return ScriptPlan(texts=(f"TRUNCATE {quoted_name(*node.name)}", *restarts)) if restarts else None
@@ -105,7 +109,7 @@ def restarting_truncate(context: Context, node: statement_tree.DeleteNode) -> Sc
 
 
 def drawn_from(context: Context, node: tree.Node) -> SequenceDefinition | None:
-    """The sequence, if the node is ``nextval('name')``."""
+    """Return the sequence if the node is a call ``nextval('name')``, and otherwise None."""
     match node:
         case tree.Function((*_, "nextval"), (tree.StringWord(name) | tree.CastNode(tree.StringWord(name)),)):
             return _sequence(context, name_parts(name), "DML")
@@ -113,6 +117,7 @@ def drawn_from(context: Context, node: tree.Node) -> SequenceDefinition | None:
 
 
 def is_numbered(column: ColumnDefinition) -> bool:
+    """Return True if the column is an identity column or has ``nextval`` as its default."""
     return column.identity is not None or (column.default_sql or "").startswith("nextval(")
 
 
@@ -126,7 +131,7 @@ def _default_sequence(context: Context, table: TableDefinition, column: ColumnDe
 
 
 def numbered_defaults(context: Context, table: TableDefinition, targets: Container[str]) -> Numbered:
-    """The columns that take a number because they are left out."""
+    """Return the sequence of each column that has one as its default and is not in ``targets``."""
     return {
         c.name: _default_sequence(context, table, c) for c in table.columns if is_numbered(c) and c.name not in targets
     }
@@ -135,7 +140,7 @@ def numbered_defaults(context: Context, table: TableDefinition, targets: Contain
 def numbered_insert(
     context: Context, table: TableDefinition, targets: tuple[str, ...], node: statement_tree.InsertNode
 ) -> tuple[statement_tree.InsertNode, Numbered]:
-    """The INSERT with NULL where a number is to be drawn, and the sequences of those columns."""
+    """Return the INSERT with NULL in place of each value that a sequence provides, and the sequences by column."""
     numbered = numbered_defaults(context, table, targets)
     columns = {column.name: column for column in table.columns if is_numbered(column)}
     given: set[str] = set()
@@ -150,7 +155,7 @@ def numbered_insert(
         if sequence is None or table.column(name) is None:
             return written
         if numbered.setdefault(name, sequence) != sequence:
-            raise UnsupportedFeature(f"Column {name} cannot take numbers of two sequences in one statement")
+            raise UnsupportedFeature(f"Column {name} cannot take values from two sequences in one statement")
         return tree.NullWord()
 
     match node.query:
@@ -158,7 +163,7 @@ def numbered_insert(
             rows = tuple(tuple(value(*pair) for pair in enumerate(row)) for row in rows)
             node = replace(node, query=replace(query, body=tree.ValuesNode(rows)))
         case tree.Query(tree.Select(items, is_distinct=False) as select) as query:
-            # Behind a star an item's place does not tell its column.
+            # After a ``*``, an item's index no longer identifies its target column.
             end = next((i for i, item in enumerate(items) if isinstance(item.expression, tree.Star)), len(items))
             given.update(targets[end:])
             known = (replace(item, expression=value(i, item.expression)) for i, item in enumerate(items[:end]))

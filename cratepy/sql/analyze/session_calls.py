@@ -1,4 +1,7 @@
-"""Finds the functions in a select list that the session has to call: see :class:`~cratepy.model.plan.SessionCallsPlan`."""
+"""Extracts from a select list the calls that the session evaluates itself, such as ``nextval``.
+
+They are executed through a :class:`~cratepy.model.plan.SessionCallsPlan`.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.naming import printed
 from cratepy.sql.parse import tree
 
-#: Name → types of the parameters, how many of them are needed, type of the result.
+#: For each function: its parameter types, the number of required arguments, and its result type.
 SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
     "nextval": (("regclass",), 1, BIGINT),
     "setval": (("regclass", "bigint", "boolean"), 2, BIGINT),
@@ -22,7 +25,10 @@ SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
 
 
 def without_session_calls(context: Context, query: tree.Query) -> tuple[tree.Query, tuple[tuple[int, str], ...]]:
-    """The query with the arguments of such calls in their places, and those places."""
+    """Replace each session-level call in the select list by a JSON array of its arguments.
+
+    Return the rewritten query, and the select list index and function name of each replaced call.
+    """
     select = query.body
     if not isinstance(select, tree.Select) or select.is_distinct:
         return query, ()

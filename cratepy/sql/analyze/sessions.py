@@ -1,6 +1,6 @@
-"""Statements about the session and the cluster's settings: their plans need no query.
+"""Analyzes statements that control the session or the cluster's settings. Their plans contain no query.
 
-SET values are literals; session settings keep what was written, whether the session knows them is its question.
+The values of SET are folded to literals. Session settings are passed on as written, and the session validates them.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ _Node = (
 
 
 def direct(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
-    """The statement's plan and its command tag."""
+    """Analyze SET, KILL, a transaction or cursor statement or the like, and return it with its command tag."""
     match node:
         case statement_tree.SetStatement():
             return _set(context, node)
@@ -76,7 +76,9 @@ def direct(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             return _reset(node)
         case statement_tree.TransactionStatement():
             if node.isolation not in (None, "read uncommitted"):
-                context.notices.append(f"isolation level {node.isolation} is not kept: others see each write at once")
+                context.notices.append(
+                    f"isolation level {node.isolation} is not provided: other sessions see each write immediately"
+                )
             block = TransactionPlan(action=node.action, name=node.name, is_read_only=node.is_read_only)
             return _plan(block, _TAGS[node.action])
         case statement_tree.ScriptNode():
@@ -165,7 +167,7 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
 
 
 def _flattened(name: str, value: Any) -> list[tuple[str, Any]]:
-    """``stats = {jobs_log_size = 1}`` is ``stats.jobs_log_size = 1``."""
+    """Flatten an object value into dotted settings: ``stats = {jobs_log_size = 1}`` is ``stats.jobs_log_size = 1``."""
     if not isinstance(value, dict):
         return [(name, value)]
     return [pair for key, part in value.items() for pair in _flattened(f"{name}.{key}", part)]

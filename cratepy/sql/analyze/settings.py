@@ -1,7 +1,7 @@
-"""Settings of tables and of the cluster: which exist, and what values they take.
+"""Validates the names and values of table settings and cluster settings.
 
-Names and words of refusals are CrateDB's (docs: sql/statements/create-table "WITH", config/cluster). Values are kept as
-CrateDB shows them: times in milliseconds, sizes in bytes.
+Names and error messages are CrateDB's (docs: sql/statements/create-table "WITH", config/cluster). Values are stored as
+CrateDB shows them: durations in milliseconds and sizes in bytes.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.scope import Scope
 from cratepy.sql.parse import tree
 
-#: Table setting → kind of value: boolean, integer, time, size, text, or the allowed words.
+#: The kind of value of each table setting (boolean, integer, time, size, text, …), or its allowed keywords.
 TABLE_SETTINGS: Final[dict[str, str | tuple[str, ...]]] = {
     "number_of_replicas": "replicas",
     "number_of_shards": "integer",
@@ -54,7 +54,7 @@ TABLE_SETTINGS: Final[dict[str, str | tuple[str, ...]]] = {
     "retention.period": "text",
     "retention.read_only_after": "text",
 }
-#: Smallest value of the integers that have one.
+#: The minimum of each integer setting that has one.
 _INTEGER_MIN: Final = {
     "number_of_shards": 1,
     "number_of_routing_shards": 1,
@@ -67,10 +67,10 @@ _INTEGER_MIN: Final = {
     "merge.scheduler.max_thread_count": 1,
     "merge.scheduler.max_merge_count": 1,
 }
-#: Settings that say how data was laid out when the table was made.
+#: Settings that determine the data layout when a table is created, and cannot be changed later.
 _FIXED: Final = frozenset({"store.type", "soft_deletes.enabled", "number_of_routing_shards"})
 _ALLOCATION: Final = re.compile(r"routing\.allocation\.(include|require|exclude)\.[\w.-]+\Z")
-#: Settings whose last words are free.
+#: Cluster settings whose names end in an arbitrary suffix.
 _CLUSTER_OPEN: Final = re.compile(
     r"(?:logger(?:\..+)?|cluster\.routing\.allocation\.(?:include|exclude|require|awareness\.force)\..+)\Z"
 )
@@ -92,7 +92,7 @@ _REPLICAS: Final = re.compile(r"(\d+)(?:-(\d+|all)?)?\Z")
 
 
 def constant(context: Context, node: tree.Node) -> Any:
-    """The value of a setting: a literal, or an expression that folds to one. Raises SQLParseError."""
+    """Evaluate a literal or constant expression to a Python value. Raise SQLParseError if it is not constant."""
     a = ExpressionAnalyzer(context, Scope(), place="a setting")
     expression = a.analyze(node)
     if isinstance(expression, Parameter):
@@ -105,11 +105,12 @@ def constant(context: Context, node: tree.Node) -> Any:
 
 
 def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> dict[str, SettingValue]:
-    """WITH (…) of CREATE TABLE or SET (…) of ALTER TABLE, checked and in canonical form."""
+    """Validate the settings of CREATE TABLE … WITH or ALTER TABLE … SET, and return them in canonical form."""
     return {name: table_setting(name, constant(context, node)) for name, node in written}
 
 
 def table_setting(name: str, value: Any) -> SettingValue:
+    """Validate one table setting, and return its value in canonical form."""
     kind = TABLE_SETTINGS.get(name)
     if kind is None and not _ALLOCATION.match(name):
         raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement')
@@ -133,7 +134,7 @@ def table_setting(name: str, value: Any) -> SettingValue:
 
 
 def check_changeable(name: str, definition: TableDefinition) -> None:
-    """Whether ALTER TABLE may change the setting. Raises SQLParseError."""
+    """Raise SQLParseError if ALTER TABLE may not change the setting."""
     if name in _FIXED:
         raise SQLParseError(f"Can't update non dynamic settings [[{name}]] for open indices [{definition.uuid}]")
 
@@ -144,6 +145,7 @@ def check_table_setting_name(name: str) -> None:
 
 
 def _word(name: str, value: Any, words: str | tuple[str, ...]) -> str:
+    """Return the allowed keyword that equals the value, ignoring case. Raise SQLParseError if there is none."""
     text = text_value(value)
     for word in words:
         if text.lower() == word.lower():
@@ -186,7 +188,9 @@ def integer_value(name: str, value: Any) -> int:
 
 
 def active_shards(value: Any) -> str:
-    """``all``, or a number of copies."""
+    """Validate a ``wait_for_active_shards`` value, which is ``all`` or a number of shard copies, and
+    return it as text.
+    """
     text = text_value(value)
     if text.lower() != "all" and not (text.isascii() and text.isdigit()):
         raise SQLParseError(f"cannot parse ActiveShardCount[{text}]")
@@ -202,7 +206,7 @@ def _replicas(value: Any) -> str:
 
 
 def time_ms(name: str, value: Any) -> int:
-    """A time as milliseconds: a number, or ``5s``."""
+    """Parse a duration to milliseconds. It is a number of milliseconds, or a string with a unit such as ``5s``."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         number = int(value)
     else:
@@ -225,7 +229,10 @@ def size_bytes(name: str, value: Any) -> int:
 
 
 def optimize_option(name: str, value: Any) -> SettingValue:
-    """An option of OPTIMIZE TABLE; ``max_num_segments`` below 1 leaves the number to the merge policy."""
+    """Validate an option of OPTIMIZE TABLE, and return its value.
+
+    ``max_num_segments = -1`` gives None, which leaves the number to the merge policy.
+    """
     match name:
         case "max_num_segments":
             number = integer_value(name, value)
@@ -239,7 +246,10 @@ def optimize_option(name: str, value: Any) -> SettingValue:
 
 
 def check_cluster_setting(name: str) -> None:
-    """Whether SET GLOBAL may change it, or settings below that name (``RESET GLOBAL stats``). Raises SQLParseError, UnsupportedFeature."""
+    """Raise SQLParseError or UnsupportedFeature unless the name is a cluster setting that can be changed at runtime.
+
+    A prefix of such settings is accepted too, as in ``RESET GLOBAL stats``.
+    """
     if _CLUSTER_OPEN.match(name):
         return
     known = CLUSTER_SETTINGS.get(name)
@@ -250,7 +260,7 @@ def check_cluster_setting(name: str) -> None:
 
 
 def settings_below(name: str) -> tuple[str, ...]:
-    """The setting, or every changeable setting below the name."""
+    """Return the name itself if it is a cluster setting, and otherwise all dynamic settings with that prefix."""
     if name in CLUSTER_SETTINGS or _CLUSTER_OPEN.match(name):
         return (name,)
     return tuple(
@@ -261,7 +271,7 @@ def settings_below(name: str) -> tuple[str, ...]:
 
 
 def cluster_value(name: str, value: Any) -> SettingValue:
-    """A cluster setting's value in canonical form. Raises SQLParseError."""
+    """Return a cluster setting's value in canonical form. Raise SQLParseError if it is invalid."""
     if isinstance(value, list):
         value = ",".join(text_value(item) for item in value)
     if name.startswith("logger"):
@@ -296,7 +306,10 @@ def cluster_value(name: str, value: Any) -> SettingValue:
 
 
 def _cluster_word(setting: ClusterSetting, value: Any) -> str:
-    """One of the setting's words, in whatever case."""
+    """Return the setting's allowed keyword that equals the value, ignoring case.
+
+    Raise SQLParseError if there is none.
+    """
     text = text_value(value)
     for word in setting.words:
         if text.lower() == word:
@@ -317,7 +330,7 @@ def _number(name: str, value: Any) -> float:
 
 
 def _share(name: str, value: Any) -> SettingValue:
-    """A percentage, or bytes; kept as written."""
+    """Validate a value that is a percentage or a size in bytes, and return it as written."""
     text = text_value(value)
     if text.endswith("%"):
         try:

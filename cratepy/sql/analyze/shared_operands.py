@@ -18,7 +18,10 @@ from cratepy.sql.plan.walk import count_nodes
 def share_operands(
     operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression], *, uses: int
 ) -> Expression:
-    """Return what ``build`` makes of the operands, each of which it may use up to ``uses`` times."""
+    """Call ``build`` to make an expression that uses each operand up to ``uses`` times, and return it.
+
+    Volatile or large operands are bound so that they are evaluated once, and ``build`` gets references to them.
+    """
     places = [place for place, operand in enumerate(operands) if not _may_copy(operand, uses)]
     if not places:
         return build(operands)
@@ -31,6 +34,7 @@ def share_operands(
 
 
 def _may_copy(operand: Expression, uses: int) -> bool:
+    """Return True if the operand is small and not volatile, or is used at most once."""
     if uses <= 1:
         return True
     nodes_max = max(limits.SMALL_OPERAND_NODES_MAX, limits.COPIED_NODES_MAX // uses)

@@ -1,4 +1,8 @@
-"""SHOW TABLES / SCHEMAS / COLUMNS as queries over information_schema, SHOW CREATE TABLE as one ready row, SHOW setting as a plan."""
+"""Analyzes SHOW statements.
+
+SHOW TABLES, SCHEMAS and COLUMNS become queries over information_schema. SHOW CREATE TABLE becomes one constant row, and
+SHOW of a setting becomes a plan.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +76,7 @@ def _columns(context: Context, node: statement_tree.ShowStatement) -> AnalyzedSt
 def _query(
     context: Context, table: str, columns: tuple[str, ...], conditions: list[Node], node: statement_tree.ShowStatement
 ) -> AnalyzedQuery:
-    """``SELECT columns FROM information_schema.table WHERE … ORDER BY the first``."""
+    """Build and analyze ``SELECT columns FROM information_schema.<table> WHERE …``, ordered by the first column."""
     if node.like is not None:
         conditions.append(tree.Like(tree.Name((columns[0],)), tree.StringWord(node.like), None, False, False))
     if node.where is not None:
@@ -106,12 +110,12 @@ def _create_table(context: Context, node: statement_tree.ShowStatement) -> Analy
 
 
 def _quoted_key(table: TableDefinition, name: str) -> str:
-    """A column of the key, or a part of one, as SQL."""
+    """Return the name of a key column or sub-column as quoted SQL."""
     return quoted_name(name) if table.column(name) is not None else _quoted_path(name)
 
 
 def create_table_text(table: TableDefinition) -> str:
-    """The statement that would make the table, as CrateDB formats it."""
+    """Return the CREATE TABLE statement for the table, formatted as CrateDB does."""
     part_indexes = {index.name: index for index in table.indexes if index.columns == (index.name,)}
     rules = {part.path: f" DEFAULT {strip_line_comments(part.sql)}" for part in table.part_defaults}
     for path in table.required_parts:
@@ -156,7 +160,7 @@ def _index_text(index: IndexDefinition) -> str:
 
 
 def _quoted_path(path: str) -> str:
-    """``o['a']`` as ``"o"['a']``."""
+    """Quote the column name in a path: ``o['a']`` becomes ``"o"['a']``."""
     name, keys = split_path(path)
     return part_path(quoted_name(name), *keys)
 
@@ -198,7 +202,11 @@ def type_text(
     part_indexes: Mapping[str, IndexDefinition],
     rules: Mapping[str, str],
 ) -> str:
-    """A type as DDL, indented for its place; ``path`` is the column's, or the part's whose rules and index may follow."""
+    """Format a type as DDL, indented to ``depth``.
+
+    ``path`` is the path of the column or sub-column. It is used to look up the constraints and indexes of nested
+    fields.
+    """
     if kind.kind == "array":
         assert kind.element is not None
         return f"ARRAY({type_text(kind.element, depth, path, part_indexes, rules)})"
@@ -225,6 +233,7 @@ def type_text(
 def _part_text(
     field: Field, depth: int, path: str, part_indexes: Mapping[str, IndexDefinition], rules: Mapping[str, str]
 ) -> str:
+    """Format the type, constraints and index of a sub-column as DDL."""
     path = part_path(path, field.name)
     text = type_text(field.type, depth, path, part_indexes, rules) + rules.get(path, "")
     index = part_indexes.get(path)

@@ -1,8 +1,7 @@
-"""Names that look like one that does not exist: what errors suggest.
+"""Finds existing names that resemble an unknown one, for suggestions in error messages.
 
-In: a name and the names there are. Out: the alike ones, most alike first. Two names are alike if fewer than three tenths
-of their characters have to be inserted, removed or changed, whatever their case: CrateDB's measure. A module of its own because
-the measure is work: quadratic in the length of the names, so only so many are looked at.
+As in CrateDB, two names are similar if their edit distance, ignoring case, is less than 30 % of the longer one's
+length. The distance takes quadratic time in the length of the names, so the number of candidates is limited.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ _ALIKE: Final = 0.7
 
 
 def similar_names(name: str, known: Iterable[str]) -> list[str]:
-    """The names of ``known`` that are alike, most alike first, then by name."""
+    """Return the names in ``known`` that are similar to ``name``, most similar first and then alphabetically."""
     wanted = name.lower()
     candidates = [other for other in sorted(set(known)) if other != name and _may_be_alike(wanted, other.lower())]
     scored = ((_likeness(wanted, other.lower()), other) for other in candidates[:SIMILAR_NAMES_MAX])
@@ -25,17 +24,18 @@ def similar_names(name: str, known: Iterable[str]) -> list[str]:
 
 
 def _may_be_alike(one: str, other: str) -> bool:
+    """Return True if the lengths of two names are close enough for the names to be similar."""
     longer, shorter = max(len(one), len(other)), min(len(one), len(other))
     return shorter > _ALIKE * longer
 
 
 def _likeness(one: str, other: str) -> float:
-    """1 for equal names, 0 for names without anything in common."""
+    """Return the similarity of two names, from 1 for equal names to 0 for names with nothing in common."""
     return 1 - _distance(one, other) / max(len(one), len(other), 1)
 
 
 def _distance(one: str, other: str) -> int:
-    """The insertions, removals and changes of characters between two names."""
+    """Return the Levenshtein distance between two names."""
     before = list(range(len(other) + 1))
     for place, character in enumerate(one, start=1):
         row = [place]

@@ -1,7 +1,8 @@
-"""CREATE, ALTER and DROP REPOSITORY; CREATE, DROP and RESTORE SNAPSHOT: names resolved, options checked.
+"""Analyzes CREATE, ALTER and DROP REPOSITORY, and CREATE, DROP and RESTORE SNAPSHOT.
 
-What is in a repository is only known when the statement runs. Words of errors are CrateDB's (``CreateRepositoryAnalyzer``,
-``CreateSnapshotPlan``, ``RestoreSnapshotPlan``) and Elasticsearch's (``SnapshotsService.validate``).
+Names are resolved and options validated here. The contents of a repository are known only when the statement runs.
+Error messages follow CrateDB (``CreateRepositoryAnalyzer``, ``CreateSnapshotPlan``, ``RestoreSnapshotPlan``) and
+Elasticsearch (``SnapshotsService.validate``).
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ _RENAMINGS = ("schema_rename_pattern", "schema_rename_replacement", "table_renam
 
 
 def keep_or_restore(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
-    """The statement's plan and its command tag."""
+    """Analyze a statement on a repository or snapshot, and return it with its command tag."""
     context.is_cacheable = False
     plan, tag = _plan(context, node)
     return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag
@@ -103,13 +104,14 @@ def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode
     if any(settings.get(name) != known.settings.get(name) for name in ADDRESS_SETTINGS):
         named_by = _authority(context)
         if any(_setting(known.type, name).is_secret for name in kept.keys() - changes.keys()):
-            # The new address would get credentials that this user has not given.
+            # The new address would receive credentials that this user did not supply.
             context.catalog.access.require("AL")
     changed = Repository(name=known.name, type=known.type, settings=settings, named_by=named_by)
     return PutRepositoryPlan(repository=_complete(changed), replaced=known)
 
 
 def _authority(context: Context) -> Authority:
+    """Return the current user's level of trust, which is stored with a repository whose address the user sets."""
     access = context.catalog.access
     return "superuser" if access.is_superuser else "administrator" if access.may("AL") else "user"
 
@@ -122,7 +124,7 @@ def _repository(context: Context, name: str) -> Repository:
 
 
 def _complete(repository: Repository) -> Repository:
-    """Raises SQLParseError if settings are missing without which it cannot be used."""
+    """Return the repository unchanged. Raise SQLParseError if a required setting is missing."""
     known = REPOSITORY_TYPES[repository.type]
     missing = [name for name, setting in known.items() if setting.is_required and name not in repository.settings]
     if not missing and repository.type == "azure" and not {"key", "sas_token"} & repository.settings.keys():
@@ -228,7 +230,7 @@ def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) 
 
 
 def _check_new_name(repository: str, name: str) -> None:
-    """Raises InvalidSnapshotName."""
+    """Raise InvalidSnapshotName if the name is not allowed for a new snapshot."""
     problem = None
     if not name:
         problem = "cannot be empty"
@@ -278,7 +280,10 @@ def _restore_snapshot(context: Context, node: statement_tree.RestoreSnapshotNode
 
 
 def _chosen(context: Context, reference: statement_tree.TableReference) -> ChosenTable:
-    """A table of the snapshot; whether it is there, and of which types its columns are, is seen later."""
+    """Return the name and partition values of a table to restore.
+
+    Whether the snapshot has the table, and the types of its partition columns, are known only when the statement runs.
+    """
     values: list[tuple[str, Literal]] = []
     for column, written in reference.partition:
         a = ExpressionAnalyzer(context, Scope(), place="PARTITION")

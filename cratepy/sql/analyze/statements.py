@@ -1,12 +1,12 @@
-"""Analyzed statements: what the analyzer hands to the planner.
+"""Defines the analyzed statements, which the analyzer hands to the planner.
 
-Every name is resolved and every expression typed; nothing is decided yet about where rows are read or how operators are
-distributed. A statement that needs no query is a finished plan already (:class:`AnalyzedDirect`).
+Every name is resolved and every expression is typed, but nothing is decided yet about where rows are read or how
+operators are distributed. A statement that needs no query is already a finished plan (:class:`AnalyzedDirect`).
 
-Conventions on column ids. In a query they are unique numbers. In an INSERT, UPDATE or DELETE the columns of the target
-table have their oid as id, its system columns have :data:`cratepy.model.schema.SYSTEM_COLUMN_IDS`, and whatever else
-the statement computes (the value of a subquery in SET) has an id above all of these. ``find`` of an UPDATE or DELETE
-gives ``_id``, ``_seq_no``, ``_primary_term`` first, then every column that the statement's expressions read.
+In a query, column ids are unique numbers. In an INSERT, UPDATE or DELETE, the columns of the target table have their
+oids as ids, and its system columns have :data:`cratepy.model.schema.SYSTEM_COLUMN_IDS`. Anything else that the
+statement computes, such as a subquery in SET, has an id above all of these. The ``find`` query of an UPDATE or DELETE
+returns ``_id``, ``_seq_no`` and ``_primary_term``, then every column that the statement's expressions read.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from cratepy.model.plan import CopyFromPlan, CopyToPlan, InsertPlan, Plan
 from cratepy.model.relations import Item, OutputColumn, Relation
 from cratepy.model.types import DataType
 
-#: How versions may be named in the WHERE of an UPDATE or DELETE; CrateDB's words (its ``VersioningValidationException``).
+#: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
 SEQ_NO_USAGE: Final = (
     '"_seq_no" and "_primary_term" columns can only be used together in the WHERE clause with equals comparisons and if '
     "there are also equals comparisons on primary key columns"
@@ -33,9 +33,10 @@ VERSION_USAGE: Final = (
 
 
 class AnalyzedQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """A query. ``columns`` are the output in the client's order (ids may repeat: ``SELECT a, a``).
+    """An analyzed query.
 
-    ``relation`` gives exactly these columns. ``tables`` are the uuids of the user tables read.
+    ``columns`` is the output in the client's order; ids may repeat, as in ``SELECT a, a``. ``relation`` produces
+    exactly these columns. ``tables`` has the uuids of the user tables that are read.
     """
 
     relation: Relation
@@ -44,7 +45,7 @@ class AnalyzedQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzedInsert(msgspec.Struct, frozen=True, kw_only=True):
-    """``plan.query`` is None; if ``query`` is given the planner fills it in. ``columns`` are those of RETURNING."""
+    """An analyzed INSERT. The planner fills in ``plan.query`` from ``query``, if any. ``columns`` is for RETURNING."""
 
     plan: InsertPlan
     query: AnalyzedQuery | None
@@ -52,14 +53,14 @@ class AnalyzedInsert(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzedCreateTableAs(msgspec.Struct, frozen=True, kw_only=True):
-    """CREATE TABLE AS: the command, then an INSERT of the query's rows into the new table."""
+    """An analyzed CREATE TABLE AS: the command that creates the table, and the INSERT that fills it."""
 
     command: CreateTable
     insert: AnalyzedInsert
 
 
 class AnalyzedUpdate(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of UpdatePlan but for ``find``, a relation that the planner turns into a query or a get."""
+    """An analyzed UPDATE. It has the fields of UpdatePlan, but ``find`` is not yet planned as a query or key lookup."""
 
     table_uuid: str
     table: RelationName
@@ -73,7 +74,7 @@ class AnalyzedUpdate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzedDelete(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of DeletePlan but for ``find``, as in AnalyzedUpdate."""
+    """An analyzed DELETE. It has the fields of DeletePlan, but ``find`` is not yet planned as a query or key lookup."""
 
     table_uuid: str
     table: RelationName
@@ -88,7 +89,7 @@ ChainStep = AnalyzedQuery | AnalyzedInsert | AnalyzedUpdate | AnalyzedDelete
 
 
 class AnalyzedChain(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of ChainPlan."""
+    """An analyzed multi-step write (MERGE or a data-modifying WITH). It has the fields of ChainPlan."""
 
     steps: tuple[ChainStep, ...]
     first_parameter: int
@@ -96,7 +97,7 @@ class AnalyzedChain(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzedSessionCalls(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of SessionCallsPlan."""
+    """An analyzed query with calls that the session evaluates. It has the fields of SessionCallsPlan."""
 
     query: AnalyzedQuery
     calls: tuple[tuple[int, str], ...]
@@ -108,14 +109,14 @@ class AnalyzedCopyFrom(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzedCopyTo(msgspec.Struct, frozen=True, kw_only=True):
-    """``plan.query`` is filled in by the planner."""
+    """An analyzed COPY TO. The planner fills in ``plan.query`` from ``query``."""
 
     plan: CopyToPlan
     query: AnalyzedQuery
 
 
 class AnalyzedExplain(msgspec.Struct, frozen=True, kw_only=True):
-    """EXPLAIN of a query (or of another statement that has a plan to show)."""
+    """An analyzed EXPLAIN of a query, or of another statement that has a plan to show."""
 
     statement: AnalyzedStatement
     is_verbose: bool = False
@@ -124,7 +125,7 @@ class AnalyzedExplain(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzedDeclare(msgspec.Struct, frozen=True, kw_only=True):
-    """DECLARE cursor FOR query."""
+    """An analyzed DECLARE … CURSOR FOR query."""
 
     name: str
     query: AnalyzedQuery
@@ -133,7 +134,10 @@ class AnalyzedDeclare(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzedDirect(msgspec.Struct, frozen=True, kw_only=True):
-    """A statement whose plan needs no planning. ``columns`` is None without a result set; ``tag`` as in CompiledStatement."""
+    """A statement whose plan is finished after analysis, so that the planner has nothing to do.
+
+    ``columns`` is None if there is no result set. ``tag`` is the command tag, as in CompiledStatement.
+    """
 
     plan: Plan
     columns: tuple[OutputColumn, ...] | None
@@ -157,10 +161,11 @@ AnalyzedStatement = (
 
 
 class Analysis(msgspec.Struct, frozen=True, kw_only=True):
-    """``parameter_types`` holds every parameter's type, given or inferred.
+    """The result of analyzing a statement.
 
-    ``is_cacheable`` is False if something that is only true now went into the statement (a folded ``regclass``, a
-    fresh uuid). ``reads_catalog``: a function in it needs the relations of the cluster state.
+    ``parameter_types`` has the declared or inferred type of every parameter. ``is_cacheable`` is False if the statement
+    contains something that is valid only now, such as a folded ``regclass`` or a fresh uuid. ``reads_catalog`` is True
+    if a function in it needs the relations of the cluster state.
     """
 
     statement: AnalyzedStatement

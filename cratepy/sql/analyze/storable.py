@@ -1,4 +1,4 @@
-"""Types that columns may have."""
+"""Checks which types are allowed for table columns and for the attributes of composite types."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _NOT_STORED: Final = frozenset(
 
 
 def check_storable(kind: DataType) -> None:
-    """Whether values of the type can be stored. Raises UnsupportedFeature."""
+    """Raise UnsupportedFeature if values of the type cannot be stored in a table."""
     inner = kind
     depth = 0
     while inner.kind == "array":
@@ -39,7 +39,9 @@ def check_storable(kind: DataType) -> None:
 
 
 def check_composite(kind: DataType) -> None:
-    """Whether a composite type or a row may have these attributes. Raises UnsupportedFeature."""
+    """Raise UnsupportedFeature if a composite or row type is too large, too deep, or has a disallowed
+    attribute type.
+    """
     level, count = [kind], 0
     for _ in range(limits.COMPOSITE_DEPTH_MAX + 1):
         level = [innermost(field.type) for outer in level for field in outer.attributes]

@@ -1,4 +1,4 @@
-"""Subqueries in expressions: scalar, EXISTS, IN, ANY/ALL, ARRAY. Each becomes a column of an Apply operator."""
+"""Analyzes subqueries in expressions (scalar, EXISTS, IN, ANY, ALL, ARRAY) into columns of Apply operators."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cratepy.sql.parse import tree
 def analyze_subquery(
     a: ExpressionAnalyzer, node: tree.ScalarSubquery | tree.ArraySubquery | tree.ExistsNode | tree.InSubquery
 ) -> Expression:
-    """The column that holds the subquery's value."""
+    """Analyze a subquery, add it to the analyzer's pending Apply operators, and return the expression for its value."""
     match node:
         case tree.ScalarSubquery():
             relation, column = _single_column(a, node.query)
@@ -36,13 +36,14 @@ def analyze_subquery(
 
 
 def quantified_subquery(a: ExpressionAnalyzer, node: tree.Quantified, query: tree.Query) -> Expression:
-    """``left OP ANY|ALL (SELECT …)``."""
+    """Analyze ``left OP ANY (SELECT …)`` or ``left OP ALL (SELECT …)``, and return the column for its result."""
     return _compared(a, node.quantifier, node.operator, a.analyze(node.left), query, printed(node))
 
 
 def _compared(
     a: ExpressionAnalyzer, kind: str, operator: str, operand: Expression, query: tree.Query, name: str
 ) -> Expression:
+    """Analyze an ANY or ALL comparison of the operand with a subquery, and return the column for its result."""
     relation, column = _single_column(a, query)
     operand, value = align_with_time(a.context, operand, Column(column.id, column.name, column.type))
     target = common_type(operand.type, value.type)
@@ -58,13 +59,14 @@ def _compared(
 def _query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
     if a.place in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT", "EXECUTE"):
         raise UnsupportedFeature("Subquery not supported in this statement")
-    from cratepy.sql.analyze.queries import analyze_query  # queries hold expressions and vice versa
+    from cratepy.sql.analyze.queries import analyze_query  # avoids an import cycle
 
     result = analyze_query(a.context, query, parent=a.scope, with_names=a.scope.with_names)
     return result.relation, result.columns
 
 
 def _single_column(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, OutputColumn]:
+    """Analyze a subquery that must have exactly one column, and return its relation and that column."""
     relation, columns = _query(a, query)
     if len(columns) != 1:
         raise UnsupportedFeature("Subqueries with more than 1 column are not supported.")
@@ -81,6 +83,7 @@ def _pending(
     operand: Expression | None = None,
     operator: str | None = None,
 ) -> Column:
+    """Add a subquery to the analyzer's pending Apply operators, and return the column for its result."""
     column_id = a.context.next_id()
     a.applies.append(PendingApply(kind, relation, column_id, name, result, operand, operator))
     return Column(column_id, name, result)

@@ -11,9 +11,10 @@ from cratepy.model.names import quoted_name
 def unknown_column(
     name: str, visible: Iterable[str], *, shown: str | None = None, spell: Callable[[str], str] = quoted_name
 ) -> ColumnUnknown:
-    """Return the error for a name, which the message calls ``shown``. ``spell`` writes a suggested name as SQL.
+    """Return a ColumnUnknown error that suggests the ``visible`` names which differ from ``name`` only in case.
 
-    ``visible`` may hold only names that the user can see: those of relations that the statement has resolved.
+    The message calls the column ``shown``, and ``spell`` formats a suggestion as SQL. ``visible`` must hold only names
+    that the user can see, from relations that the statement has resolved.
     """
     folded = name.casefold()
     similar = dict.fromkeys(spell(known) for known in visible if known != name and known.casefold() == folded)

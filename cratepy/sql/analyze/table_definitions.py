@@ -1,4 +1,4 @@
-"""CREATE TABLE: the elements as written become a TableDefinition; CREATE TABLE AS takes its columns from a query."""
+"""Analyzes CREATE TABLE into a TableDefinition. CREATE TABLE AS takes its columns from a query."""
 
 from __future__ import annotations
 
@@ -54,13 +54,13 @@ from cratepy.sql.analyze.typing import cast_to, data_type
 from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import statement_tree, tree
 
-#: What a geo_shape may be indexed with in CrateDB. There is no such index here; the clause is kept for SHOW CREATE TABLE.
+#: CrateDB's index methods for geo_shape. No such index is built here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
 _NO_KEY: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb", "composite"})
 
 
 def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_blob: bool = False) -> CommandPlan:
-    """The command of a CREATE TABLE."""
+    """Analyze CREATE TABLE, and return the plan that sends its command to the master."""
     name = context.catalog.new_relation(node.name)
     check_relation_name(RelationName(DEFAULT_SCHEMA, name.name) if is_blob else name)
     if node.like is not None:
@@ -99,6 +99,7 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
 
 
 def _created(context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode) -> CommandPlan:
+    """Return the plan that creates the table. Raise RelationAlreadyExists on a conflict without IF NOT EXISTS."""
     name = definition.name
     if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
@@ -118,7 +119,10 @@ def _with_indexes(
 
 
 def written_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
-    """The type of a column that may be stored. Raises SQLParseError, UnsupportedFeature."""
+    """Resolve the declared type of a column.
+
+    Raise SQLParseError or UnsupportedFeature if it is missing or not storable.
+    """
     if written.type is None:
         raise SQLParseError(
             f"Column [{written.name}]: data type needs to be provided or column should be defined as a generated "
@@ -132,7 +136,7 @@ def written_type(context: Context, written: statement_tree.ColumnDef) -> DataTyp
 def column_definition(
     context: Context, written: statement_tree.ColumnDef, oid: int, table: RelationName
 ) -> ColumnDefinition:
-    """A column without its generated expression (that needs the other columns)."""
+    """Build a column's definition, except for its generated expression, which needs the other columns."""
     check_new_column_name(written.name)
     if written.declares_both:
         raise SQLParseError(f'Column "{written.name}" is declared as NOT NULL, therefore, cannot be declared NULL')
@@ -170,14 +174,17 @@ def column_definition(
 
 
 def check_new_column_name(name: str) -> None:
-    """Whether a column may have that name. Raises InvalidColumnName."""
+    """Raise InvalidColumnName if the name is invalid or is that of a system column."""
     check_column_name(name)
     if name in SYSTEM_COLUMNS:
         raise InvalidColumnName(f'"{name}" conflicts with system column')
 
 
 def default_text(context: Context, name: str, default: tuple[tree.Node, str], kind: DataType) -> str:
-    """A DEFAULT as it is stored. Raises SQLParseError, UnsupportedFeature for what cannot be one of the column."""
+    """Validate a column's DEFAULT, and return the SQL to store.
+
+    Raise SQLParseError or UnsupportedFeature if invalid.
+    """
     node, text = default
     if kind.kind == "object":
         raise SQLParseError(f"Default values are not allowed for object columns: {name}")
@@ -211,7 +218,10 @@ def check_constraints(
     definition: TableDefinition,
     written: Iterable[tuple[str | None, str | None, tree.Node, str]],
 ) -> tuple[CheckConstraint, ...]:
-    """CHECK constraints as they are stored, from (column, constraint's name, tree, text). Raises SQLParseError."""
+    """Validate CHECK constraints, and return them in stored form. Raise SQLParseError for an invalid one.
+
+    Each element of ``written`` is (column or None, constraint name or None, syntax tree, SQL text).
+    """
     found: list[CheckConstraint] = []
     scope, _ = table_scope(context, definition)
     for column, name, tree_node, text in written:
@@ -235,6 +245,7 @@ def check_constraints(
 
 
 def _check_name(table: RelationName, column: str | None, sql: str) -> str:
+    """Generate a name for an unnamed CHECK constraint."""
     digest = hashlib.sha256(f"{table}/{column}/{sql}".encode()).hexdigest()[:12]
     middle = ""
     if column is not None:
@@ -247,7 +258,7 @@ def _check_name(table: RelationName, column: str | None, sql: str) -> str:
 
 
 def _column_of(node: tree.Node) -> str:
-    """The name of a column, or of a part: ``o['id']``."""
+    """Return the path of the column or sub-column (``o['id']``) that a syntax node refers to."""
     path: list[str] = []
     while isinstance(node, tree.Subscript) and isinstance(node.index, tree.StringWord):
         path.insert(0, node.index.value)
@@ -260,7 +271,7 @@ def _column_of(node: tree.Node) -> str:
 
 
 def _key_type(definition: TableDefinition, name: str) -> DataType:
-    """The type of a column or part that is to be in a key. Raises ColumnUnknown, UnsupportedFeature."""
+    """Return the type of a column or sub-column that is used in a key. Raise ColumnUnknown or UnsupportedFeature."""
     found = key_part(definition, name)
     if found is not None:
         return found.type
@@ -281,7 +292,7 @@ def _key_type(definition: TableDefinition, name: str) -> DataType:
 def _keys_in(
     columns: tuple[statement_tree.ColumnDef, ...], path: tuple[str, ...] = ()
 ) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
-    """Columns and parts with PRIMARY KEY behind them, by name."""
+    """Yield the path and declaration of each column and sub-column with an inline PRIMARY KEY."""
     for written in columns:
         name = part_path(path[0], *path[1:], written.name) if path else written.name
         if written.is_primary_key:
@@ -293,6 +304,7 @@ def _keys_in(
 def _primary_key(
     node: statement_tree.CreateTableNode, definition: TableDefinition
 ) -> tuple[tuple[str, ...], str | None]:
+    """Return the columns of the primary key and the name of its constraint, if it has one."""
     written_keys = list(_keys_in(node.columns))
     key = [name for name, _ in written_keys]
     names = [column.primary_key_name for _, column in written_keys if column.primary_key_name]
@@ -316,6 +328,7 @@ def _primary_key(
 def _clustered_by(
     node: statement_tree.CreateTableNode, definition: TableDefinition, key: tuple[str, ...]
 ) -> str | None:
+    """Return the routing column, or None if rows are routed by ``_id``."""
     if node.clustered_by is None:
         return key[0] if len(key) == 1 else None
     name = _column_of(node.clustered_by)
@@ -333,6 +346,7 @@ def _with_layout(
     node: statement_tree.CreateTableNode,
     settings: dict[str, SettingValue],
 ) -> TableDefinition:
+    """Return the definition with its numbers of shards and replicas, its column policy and its settings."""
     data_nodes = sum(1 for info in context.catalog.state.nodes.values() if info.is_data)
     shards = 1 if is_temporary(definition.name.schema) else max(4, 2 * data_nodes)
     if node.shards is not None:
@@ -359,10 +373,13 @@ def _with_layout(
 
 
 def _partitioned(definition: TableDefinition, node: statement_tree.CreateTableNode) -> TableDefinition:
-    """With the columns of PARTITIONED BY. Raises ColumnUnknown, SQLParseError."""
+    """Return the definition with its PARTITIONED BY columns.
+
+    Raise ColumnUnknown or SQLParseError if they are invalid.
+    """
     names = [_column_of(written) for written in node.partitioned_by]
     if node.clustered_by is None and definition.clustered_by in names:
-        # The only column of the key: it routes nothing within a partition.
+        # The only primary key column is constant within a partition, so it is useless for routing.
         definition = msgspec.structs.replace(definition, clustered_by=None)
     for name in names:
         if names.count(name) > 1:
@@ -372,7 +389,7 @@ def _partitioned(definition: TableDefinition, node: statement_tree.CreateTableNo
 
 
 def _column_type(definition: TableDefinition, name: str) -> DataType:
-    """The type of a column or part. Raises ColumnUnknown."""
+    """Return the type of a column or sub-column. Raise ColumnUnknown if it does not exist."""
     base, path = split_path(name)
     column = definition.column(base)
     kind = None if column is None else column.type
@@ -384,6 +401,7 @@ def _column_type(definition: TableDefinition, name: str) -> DataType:
 
 
 def checked_shards(value: object) -> int:
+    """Return the number of shards. Raise SQLParseError unless it is an integer in the allowed range."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise SQLParseError(f"Failed to parse value [{value}] for setting [number_of_shards]")
     if value < 1:
@@ -417,7 +435,7 @@ def _find_guessed(context: Context, relation: Relation) -> dict[int, ColumnDefin
 
 
 def create_table_as(context: Context, node: statement_tree.CreateTableNode, query: tree.Query) -> AnalyzedCreateTableAs:
-    """The command and the insert of a CREATE TABLE AS."""
+    """Analyze CREATE TABLE AS into the command that creates the table and the INSERT that fills it."""
     name = context.catalog.new_relation(node.name)
     check_relation_name(name)
     if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:

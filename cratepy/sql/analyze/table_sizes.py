@@ -1,4 +1,7 @@
-"""PostgreSQL's sizes and row counts of tables, as queries over ``sys.shards``. Primaries count, replicas do not."""
+"""Implements PostgreSQL's table size functions and statistics views as queries over ``sys.shards``.
+
+Only primaries are counted, not replicas.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from cratepy.sql.parse import tree
 SIZE_FUNCTIONS: Final = frozenset({"pg_relation_size", "pg_table_size", "pg_total_relation_size", "pg_database_size"})
 
 SIZES: Final = RelationName("pg_catalog", "_table_sizes")
-#: No name of the query around a call can be mistaken for one of these columns.
+#: The column names start with "#", so that they cannot shadow a name of the query that contains the call.
 _SIZES_SQL: Final = """
     SELECT c.oid AS "#oid", s.schema_name AS "#schema", s.table_name AS "#table", sum(s.size) AS "#bytes", sum(s.num_docs) AS "#rows"
     FROM sys.shards s
@@ -29,7 +32,10 @@ _KNOWN: Final = {"relid": '"#oid"', "schemaname": '"#schema"', "relname": '"#tab
 
 @cache
 def built_in_views() -> dict[RelationName, ViewDefinition]:
-    """Users need no right on ``sys`` for them; its rows are those that the user may know of in any case."""
+    """Return the built-in views of table sizes and statistics, by name.
+
+    Users need no privilege on ``sys`` for them, because they show only rows that the user may see anyway.
+    """
     views = {SIZES: ViewDefinition(SIZES, 0, _SIZES_SQL, SUPERUSER)}
     for table in ("pg_stat_user_tables", "pg_stat_all_tables", "pg_statio_user_tables"):
         name = RelationName("pg_catalog", table)
@@ -43,7 +49,7 @@ def built_in_views() -> dict[RelationName, ViewDefinition]:
 
 
 def size_query(call: tree.Function) -> tree.Node:
-    """What a call of one of ``SIZE_FUNCTIONS`` stands for."""
+    """Rewrite a call of one of ``SIZE_FUNCTIONS`` as a scalar subquery over the view of table sizes."""
     if len(call.arguments) not in (1, 2):
         raise FunctionUnknown(f"Invalid arguments in: {printed(call)}. Valid types: (regclass)")
     oid = tree.CastNode(tree.CastNode(call.arguments[0], tree.TypeName("regclass")), tree.TypeName("integer"))

@@ -1,7 +1,7 @@
-"""FROM: tables, views, names of WITH, subqueries, functions and joins become sources of a scope and a relation.
+"""Analyzes the FROM clause: tables, views, WITH queries, subqueries, functions and joins.
 
-The relation is made after all expressions of the SELECT are analyzed (:func:`FromClause.relation`), because only then it
-is known which columns the scans have to read.
+The result is a scope and a function that builds the relation (:func:`FromClause.relation`). That function is called
+after all expressions of the SELECT are analyzed, because only then is it known which columns the scans must read.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ Builder = Callable[[], Relation]
 
 @dataclass(slots=True)
 class FromClause:
-    """The scope of a FROM, and how to make its relation when the time has come."""
+    """The scope of a FROM clause, and a function that builds its relation after all expressions are analyzed."""
 
     scope: Scope
     relation: Builder
 
 
 def empty_row() -> Relation:
-    """One row without columns: the FROM of a SELECT that has none."""
+    """Return a relation with one row and no columns, which is the input of a SELECT without FROM."""
     return Values(rows=((),), columns=())
 
 
@@ -72,7 +72,7 @@ def analyze_from(
     parent: Scope | None,
     with_names: dict[str, WithBinding],
 ) -> FromClause:
-    """The sources of all tables of a FROM, joined left to right."""
+    """Analyze the items of a FROM clause, and join them from left to right."""
     scope = Scope(parent=parent, with_names=with_names)
     if not tables:
         return FromClause(scope, empty_row)
@@ -80,7 +80,7 @@ def analyze_from(
 
 
 def joined(context: Context, first: Builder, tables: tuple[tree.TableNode, ...], scope: Scope) -> Builder:
-    """Every row of ``first`` with every row of the tables, which are added to the scope."""
+    """Add the tables to the scope, and return a builder for their cross (or lateral) join with ``first``."""
     steps = [_next_table(context, table, scope) for table in tables]
 
     def build() -> Relation:
@@ -93,6 +93,7 @@ def joined(context: Context, first: Builder, tables: tuple[tree.TableNode, ...],
 
 
 def _next_table(context: Context, table: tree.TableNode, scope: Scope) -> Callable[[Relation], Relation]:
+    """Add a FROM item to the scope, and return a function that joins it to the relation on its left."""
     lateral = lateral_function(context, table, scope)
     if lateral is None:
         right = _analyze_table(context, table, scope)
@@ -130,6 +131,7 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Bui
 
 
 def _named(context: Context, table: tree.TableName, scope: Scope) -> Source:
+    """Resolve a name in FROM to a WITH query, a view, or a foreign, system or user table."""
     if len(table.parts) == 1 and table.parts[0] in scope.with_names:
         return _with_name(context, table, scope.with_names[table.parts[0]])
     found = (
@@ -158,8 +160,8 @@ def _named(context: Context, table: tree.TableName, scope: Scope) -> Source:
 
 
 def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: str, schema: str | None) -> Source:
-    """The view's text, analyzed anew under the search path it was written under."""
-    from cratepy.sql.analyze.queries import analyze_query  # queries hold tables and tables hold queries
+    """Expand a view by analyzing its SQL with its owner's privileges and the search path of its definition."""
+    from cratepy.sql.analyze.queries import analyze_query  # avoids an import cycle
 
     if view.name in context.open_views:
         raise ViewCycle(f"View '{view.name}' cannot be defined by a query that reads the view itself")
@@ -171,7 +173,7 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
     outside = context.catalog
     if view.owner != SUPERUSER and view.owner not in outside.state.roles:
         raise RoleUnknown(f"The owner '{view.owner}' of view '{view.name}' does not exist any more")
-    # Its relations are read by the rights of its owner.
+    # The relations inside a view are read with the privileges of its owner.
     context.catalog = CatalogView(outside.state, view.search_path or outside.search_path, view.owner)
     context.catalog.sees_blob_parts = view.name.schema == BLOB_SCHEMA
     context.catalog.suggests_names = outside.suggests_names and (
@@ -188,6 +190,7 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
 
 
 def _with_name(context: Context, table: tree.TableName, binding: WithBinding) -> Source:
+    """Return the source for a reference to a WITH query, which is either inlined or materialized."""
 
     alias = table.alias if table.alias is not None else table.parts[0]
     item = binding.item
@@ -218,7 +221,7 @@ def _with_name(context: Context, table: tree.TableName, binding: WithBinding) ->
 
 
 def _expand_with_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
-    from cratepy.sql.analyze.queries import analyze_query, recursive_query  # as above
+    from cratepy.sql.analyze.queries import analyze_query, recursive_query  # avoids an import cycle
 
     context.count_expansion()
     if binding.is_recursive:
@@ -229,6 +232,7 @@ def _expand_with_query(context: Context, binding: WithBinding) -> tuple[Relation
 
 
 def _renamed(columns: tuple[OutputColumn, ...], names: tuple[str, ...], of: str | None) -> tuple[OutputColumn, ...]:
+    """Return the columns with the leading ones renamed to ``names``. ``table_name`` is used in the error message."""
     if len(names) > len(columns):
         raise SQLParseError(f'table "{of}" has {len(columns)} columns available but {len(names)} columns specified')
     return tuple(
@@ -244,13 +248,14 @@ def _from_columns(
     schema: str | None,
     names: tuple[str, ...],
 ) -> DerivedSource:
+    """Wrap a relation as a FROM item, with its leading columns renamed to ``names``."""
     renamed = _renamed(columns, names, alias)
     pairs: tuple[tuple[str, Expression], ...] = tuple((c.name, Column(c.id, c.name, c.type)) for c in renamed)
     return DerivedSource(relation, pairs, alias, schema)
 
 
 def _derived(context: Context, table: tree.DerivedTable, scope: Scope) -> Source:
-    from cratepy.sql.analyze.queries import analyze_query  # as above
+    from cratepy.sql.analyze.queries import analyze_query  # avoids an import cycle
 
     if table.alias is None and not isinstance(table.query.body, tree.ValuesNode):
         raise UnsupportedFeature("subquery in FROM clause must have an alias")
@@ -259,7 +264,7 @@ def _derived(context: Context, table: tree.DerivedTable, scope: Scope) -> Source
 
 
 def _function(context: Context, table: tree.FunctionTable, scope: Scope) -> Source:
-    """A table function, or a scalar as a table of one row and one column."""
+    """Analyze a function in FROM. A scalar function becomes a table with one row and one column."""
     call = table.call
     if isinstance(call, tree.Function) and call.name[-1] in FILE_FUNCTIONS and not table.with_ordinality:
         scan = file_scan(context, call)
@@ -356,14 +361,19 @@ def _join(context: Context, table: tree.JoinTable, scope: Scope) -> Builder:
 def _join_with_subqueries(
     kind: str, left: Relation, right: Relation, on: Expression, applies: list[PendingApply]
 ) -> Relation:
-    """A subquery of a join condition belongs to the side it names columns of; of an inner join to both."""
+    """Build a join whose condition has subqueries. Each is applied to the side whose columns it refers to.
+
+    Only in an inner join may a subquery refer to both sides; the join then becomes a filtered cross join.
+    """
 
     right_ids = {column.id for column in output_columns(right)}
     left_ids = {column.id for column in output_columns(left)}
     all_named = _named_together(applies)
     if any(named & left_ids and named & right_ids for named in all_named):
         if kind != "inner":
-            raise UnsupportedFeature("A subquery in the condition of an outer join can name one side only")
+            raise UnsupportedFeature(
+                "A subquery in the condition of an outer join can refer to only one side of the join"
+            )
         return Filter(with_applies(Join("cross", left, right, None), applies), on)
     for apply, named in zip(applies, all_named, strict=True):
         if named & right_ids:
@@ -374,19 +384,22 @@ def _join_with_subqueries(
 
 
 def _named_together(applies: list[PendingApply]) -> list[set[int]]:
-    """The columns each subquery names; one that is compared with another has to be on its side."""
+    """Return the ids of the outer columns that each subquery depends on.
+
+    Subqueries that are compared with each other share their ids, because they must be on the same side of the join.
+    """
     named = [outer_ids(apply.right) | _operand_ids(apply) for apply in applies]
     for user, apply in enumerate(applies):
         for used, other in enumerate(applies):
             if other.id in _operand_ids(apply):
                 named[user] |= named[used]
-                # One set for both: what is found later holds for each.
+                # Share one set, so that ids added later count for both.
                 named[used] = named[user]
     return named
 
 
 def _operand_ids(apply: PendingApply) -> set[int]:
-    from cratepy.sql.analyze.walk import column_ids  # only for this rare form
+    from cratepy.sql.analyze.walk import column_ids  # needed only for this rare case
 
     return set() if apply.operand is None else column_ids(apply.operand)
 
@@ -394,6 +407,7 @@ def _operand_ids(apply: PendingApply) -> set[int]:
 def _using(
     context: Context, table: tree.JoinTable, scope: Scope, left: list[Source], right: list[Source]
 ) -> Expression:
+    """Return the condition for JOIN … USING, and add its merged columns to the scope."""
     a = ExpressionAnalyzer(context, scope, place="USING")
     left_scope = Scope(sources=left, merged={n: e for n, e in scope.merged.items() if _is_of(scope, n, left)})
     right_scope = Scope(sources=right, merged={n: e for n, e in scope.merged.items() if _is_of(scope, n, right)})
@@ -420,11 +434,12 @@ def _shared(scope: Scope, name: str, side: str) -> Expression:
 
 
 def _is_of(scope: Scope, name: str, sources: list[Source]) -> bool:
+    """Return True if the merged USING column ``name`` comes from one of the sources."""
     return any(merged is source for merged in scope.merged_sources.get(name, ()) for source in sources)
 
 
 def with_applies(relation: Relation, applies: list[PendingApply]) -> Relation:
-    """The relation with a column for each subquery."""
+    """Wrap the relation in one Apply operator per subquery, each of which adds a column for the subquery's value."""
     for apply in applies:
         relation = Apply(
             kind=apply.kind,

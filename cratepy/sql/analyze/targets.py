@@ -1,6 +1,7 @@
-"""Targets of writes: column lists, assignments, RETURNING.
+"""Analyzes the targets of writes: column lists, assignments and RETURNING.
 
-In the expressions of a write a table column's id is its oid and a system column's is in ``SYSTEM_COLUMN_IDS``.
+In the expressions of a write, the id of a table column is its oid. The ids of system columns are in
+``SYSTEM_COLUMN_IDS``.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.analyze.typing import cast_to, exact_number, settled
 from cratepy.sql.parse import tree
 
-#: Every decimal of so many digits comes back unchanged from a double.
+#: A decimal with at most this many digits survives a round trip through double precision.
 _DOUBLE_DIGITS: Final = 15
 
 
@@ -59,7 +60,7 @@ def highest_oid(table: TableDefinition) -> int:
 
 
 def target_names(table: TableDefinition, columns: tuple[tree.Node, ...]) -> tuple[str, ...]:
-    """Names of the target columns. Without a list they are the table's, in order."""
+    """Validate the column list of a write, and return its names. An empty list means all columns, in table order."""
     if not columns:
         return tuple(column.name for column in table.columns)
     targets: list[str] = []
@@ -78,16 +79,17 @@ def target_names(table: TableDefinition, columns: tuple[tree.Node, ...]) -> tupl
 
 
 def check_new_column(table: TableDefinition, name: str) -> None:
-    """Whether a write may add this column. Raises ColumnUnknown, InvalidColumnName."""
+    """Raise ColumnUnknown or InvalidColumnName if a write may not add this column to the table dynamically."""
     if table.column_policy == "strict":
         raise unknown_column(name, (column.name for column in table.columns))
     check_column_name(name)
 
 
 def dynamic_type(kind: DataType) -> DataType:
-    """The type a new column gets from an expression: whole numbers are bigint if they fit, all others double precision.
+    """Return the type of a column that is added dynamically for an expression of type ``kind``.
 
-    Undefined if only the values can tell. Raises UnsupportedFeature for types that cannot be stored.
+    Integers become bigint if they fit, and other numbers without a declared precision become double precision. The
+    result is undefined if only the values can decide. Raise UnsupportedFeature for a type that cannot be stored.
     """
     if kind.kind == "array":
         assert kind.element is not None
@@ -103,7 +105,7 @@ def dynamic_type(kind: DataType) -> DataType:
     if kind.kind in ("text", "character"):
         return TEXT
     if kind.kind in ("undefined", "object"):
-        # What is in an object is told by the objects.
+        # The fields of an object are inferred from its values.
         return UNDEFINED
     if kind.kind in ("bytea", "json", "jsonb") or kind.named is not None:
         raise UnsupportedFeature(f"A column of type `{kind.name}` has to be declared")
@@ -112,7 +114,7 @@ def dynamic_type(kind: DataType) -> DataType:
 
 
 def has_fraction(expression: Expression) -> bool:
-    """Whether the value may be no whole number."""
+    """Return True if the expression is numeric and its value may have a fractional part."""
     if isinstance(expression, Literal) and isinstance(expression.value, float):
         return not expression.value.is_integer()
     element = innermost(expression.type)
@@ -120,9 +122,9 @@ def has_fraction(expression: Expression) -> bool:
 
 
 def without_cast(context: Context, expression: Expression, guessed: DataType) -> Expression:
-    """Return the expression for a place whose type is guessed. The writer decides about each of its values.
+    """Prepare a value for a column or key with a guessed type, without casting it. The writer checks each value.
 
-    A parameter without a type is described to the client as one of the guessed type.
+    An untyped parameter is described to the client as having the guessed type.
     """
     if isinstance(expression, Parameter):
         context.guessed_parameters.add(expression.index)
@@ -163,9 +165,10 @@ def cast_declared(
 
 
 def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -> DataType:
-    """Return the declared type with those guessed numbers of ``kind`` for which the source has a short numeric.
+    """Return the declared type, extended by a double for each guessed number field whose source is a short numeric.
 
-    In an object a numeric is a string, which a guessed number refuses. A double holds up to 15 digits unchanged.
+    Inside an object a numeric is a string, which a guessed number field rejects. A double holds up to 15 digits
+    exactly.
     """
     if declared.element is not None and kind.element is not None and source.element is not None:
         return array_of(_with_short_numerics(declared.element, kind.element, source.element))
@@ -181,13 +184,14 @@ def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -
 
 
 def _with_numbers(expression: Expression, declared: DataType) -> Expression:
-    """Return a constant object with the numerics of its undeclared keys, which SQL holds as strings, as numbers."""
+    """Convert the numerics under the undeclared keys of an object literal from strings to numbers."""
     if not isinstance(expression, Literal) or not innermost(expression.type).fields:
         return expression
     return msgspec.structs.replace(expression, value=_as_numbers(expression.value, expression.type, declared))
 
 
 def _as_numbers(value: Any, kind: DataType, declared: DataType) -> Any:
+    """Recursively convert the numerics under undeclared keys from strings to numbers, unless digits would be lost."""
     if isinstance(value, list) and kind.element is not None:
         return [_as_numbers(item, kind.element, declared.element or UNDEFINED) for item in value]
     if isinstance(value, dict) and declared.policy != "ignored":
@@ -214,14 +218,14 @@ def _keys_of(target: tree.Node) -> Keys:
 def assignment(
     context: Context, table: TableDefinition, a: ExpressionAnalyzer, target: tree.Node, node: tree.Node
 ) -> Item:
-    """``column = value`` or ``o['a'] = value``, the value cast to the target's type."""
+    """Analyze ``column = value`` or ``o['a'] = value``, casting the value to the target's type."""
     name, kind, column = _assigned(context, table, target)
     if column is not None:
         _check_updatable(table, column.name, name)
         if column.identity is not None and column.identity.kind == "always":
             raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and cannot be updated')
         if column.identity is not None and isinstance(node, tree.DefaultWord):
-            raise UnsupportedFeature(f'Column "{name}" takes a number of its sequence only when a row is inserted')
+            raise UnsupportedFeature(f'Column "{name}" takes a value from its sequence only when a row is inserted')
     if isinstance(node, tree.DefaultWord):
         value: Expression = Literal(None, kind)
         if column is not None and column.default_sql is not None and name == column.name:
@@ -235,7 +239,7 @@ def assignment(
     ):
         return Item(context.next_id(), name, without_cast(context, expression, kind))
     if is_open(kind):
-        # A new part or column: its type is the expression's, or told by its values.
+        # A new column or sub-column takes its type from the expression, or else from the runtime values.
         wanted, expression = dynamic_type(expression.type), _with_numbers(expression, UNDEFINED)
         return Item(context.next_id(), name, cast_to(context, expression, wanted))
     try:
@@ -255,7 +259,10 @@ def assignment(
 
 
 def _check_updatable(table: TableDefinition, name: str, shown: str) -> None:
-    """``shown`` is what is assigned to: the column of that name, or a part of it."""
+    """Raise ColumnValidation if the assignment would change a primary key, routing or partition column.
+
+    ``name`` is the top-level column, and ``shown`` is the assigned path: that column or one of its sub-columns.
+    """
     if any(_touches(name, shown, key) for key in table.primary_key):
         raise ColumnValidation(f"Validation failed for {name}: Updating a primary key is not supported")
     if table.clustered_by is not None and _touches(name, shown, table.clustered_by):
@@ -276,14 +283,17 @@ def _check_updatable(table: TableDefinition, name: str, shown: str) -> None:
 
 
 def _touches(name: str, shown: str, key: str) -> bool:
-    """Whether an assignment changes the key: it is the key, the object around it, or in it."""
+    """Return True if assigning to the path ``shown`` changes ``key``: they are equal, or one contains the other."""
     return name == key or shown == key or key.startswith(f"{shown}[") or shown.startswith(f"{key}[")
 
 
 def _assigned(
     context: Context, table: TableDefinition, target: tree.Node
 ) -> tuple[str, DataType, ColumnDefinition | None]:
-    """Name, type and column of what stands left of ``=``; no column if a dynamic table does not have it yet."""
+    """Resolve the left side of an assignment to its path, its type and its top-level column.
+
+    The column is None if a dynamic table does not have it yet.
+    """
     path: list[tree.Node] = []
     node = target
     while isinstance(node, tree.Subscript):
@@ -323,7 +333,7 @@ def _assigned(
 def returning_items(
     context: Context, table: TableDefinition, items: tuple[tree.SelectItem, ...], source: TableSource
 ) -> tuple[Item, ...]:
-    """RETURNING over columns by oid."""
+    """Analyze the items of RETURNING. They refer to the table's columns by oid."""
     if not items:
         return ()
     scope = Scope(sources=[source])

@@ -43,7 +43,7 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     element = innermost(number.type)
     if element.is_integer:
         if has_columns(number):
-            return number  # The comparison has the same result either way, and the column stays bare.
+            return number  # The comparison has the same result either way, and the column needs no cast.
     elif element.kind not in _FLOATS or _is_computed_from_time(context, number):
         return number
     elif not _is_constant_seconds(number):
@@ -62,12 +62,13 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
 
 
 def note_milliseconds(context: Context, column_id: int, expression: Expression) -> None:
-    """Remember a computed column if it is a floating point number that was computed from a time."""
+    """Record the column's id if it is a float computed from a time, so that comparisons read it as milliseconds."""
     if expression.type.kind in _FLOATS and _is_computed_from_time(context, expression):
         context.millisecond_ids.add(column_id)
 
 
 def _is_constant_seconds(number: Expression) -> bool:
+    """Return True for a float literal that is small enough to be read as seconds since 1970."""
     return isinstance(number, Literal) and isinstance(number.value, float) and abs(number.value) < FLOAT_SECONDS_MAX
 
 
@@ -76,7 +77,9 @@ def _is_time(data_type: DataType) -> bool:
 
 
 def _is_computed_from_time(context: Context, number: Expression) -> bool:
-    """Tell whether the milliseconds of a time go into the expression, as in ``ts - 0.5 * span`` and ``avg(ts)``."""
+    """Return True if the expression is derived from a time's milliseconds, as ``ts - 0.5 * span`` and
+    ``avg(ts)`` are.
+    """
     for part in subexpressions(number):
         match part:
             case Column() if part.id in context.millisecond_ids:
@@ -90,4 +93,5 @@ def _is_computed_from_time(context: Context, number: Expression) -> bool:
 
 
 def _with_element(data_type: DataType, element: DataType) -> DataType:
+    """Return the type with its innermost element type replaced. For a scalar type, return ``element``."""
     return element if data_type.element is None else array_of(_with_element(data_type.element, element))

@@ -1,7 +1,7 @@
-"""Types of written names, and implicit casts: an expression and a wanted type in, an expression of that type out.
+"""Resolves type names, finds common types and inserts implicit casts.
 
-A literal is converted on the spot, an untyped parameter takes the type, anything else gets a Cast. What cannot be cast
-raises CrateDB's words.
+A literal is converted immediately, an untyped parameter takes the required type, and any other expression is wrapped in
+a Cast. An impossible cast raises an error with CrateDB's message.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
 
-#: Digits of a decimal that columns and the engine hold.
+#: The maximum precision of a decimal in columns and in the engine.
 NUMERIC_DIGITS_MAX: Final = 38
-#: Bits of the mantissa of the two floating point types.
+#: The mantissa bits of the two floating point types.
 REAL_BITS_MAX: Final = 24
 DOUBLE_BITS_MAX: Final = 53
 _LENGTH_MAX: Final = 2**31 - 1
@@ -51,7 +51,7 @@ _WITH_LENGTH: Final = frozenset({"text", "character", "bit", "float_vector"})
 
 
 def data_type(context: Context, written: TypeName) -> DataType:
-    """The type a name stands for. Raises SQLParseError."""
+    """Resolve a type name to its DataType. Raise SQLParseError if it is unknown or has invalid parameters."""
     result = _scalar_type(context, written)
     for _ in range(written.depth):
         result = array_of(result)
@@ -86,7 +86,7 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
             raise SQLParseError(f"Precision must be between 1 and {arguments[0]}")
         return DataType("numeric", precision=arguments[0], scale=scale)
     if written.name == "float" and len(arguments) == 1:
-        # SQL's binary digits, which PostgreSQL's clients write (pandas: FLOAT(53)); CrateDB has no FLOAT(n).
+        # Precision in bits, as in standard SQL. PostgreSQL clients use it (pandas: FLOAT(53)); CrateDB has no FLOAT(n).
         if not 1 <= arguments[0] <= DOUBLE_BITS_MAX:
             raise SQLParseError(f"Precision of float must be between 1 and {DOUBLE_BITS_MAX} bits: {arguments[0]}")
         return REAL if arguments[0] <= REAL_BITS_MAX else DOUBLE
@@ -108,7 +108,7 @@ def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
 
 def _part_type(context: Context, column: ColumnDef) -> DataType:
     if column.identity is not None:
-        raise UnsupportedFeature(f"Part {column.name} of an object cannot have a sequence")
+        raise UnsupportedFeature(f"Sub-column {column.name} of an object cannot have a sequence")
     if column.type is None:
         raise SQLParseError(
             f"Column [{column.name}]: data type needs to be provided or column should be defined as a generated expression"
@@ -120,10 +120,10 @@ def _part_type(context: Context, column: ColumnDef) -> DataType:
 
 
 def cast_to(context: Context, expression: Expression, target: DataType) -> Expression:
-    """The expression as ``target``, implicitly. Raises ConversionError, SQLParseError."""
+    """Implicitly cast the expression to ``target``. Raise ConversionError or SQLParseError if that is impossible."""
     source = expression.type
     if source.kind == "undefined" and isinstance(expression, Call) and expression.function == "subscript":
-        # A key that is not declared: its value is read as whatever type the place wants.
+        # The value of an undeclared key is read as the type that its context requires.
         return Call("subscript", expression.arguments, target if target.kind != "undefined" else ANY_JSON)
     if source == target:
         return expression
@@ -134,7 +134,8 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     if isinstance(expression, Parameter) and source.kind == "undefined":
         return context.typed_parameter(expression, target)
     if isinstance(expression, Parameter) and source == OBJECT and target.kind in JSON_TEXT_KINDS:
-        return context.retyped(expression, target)  # What a client declares as JSON need not be an object.
+        # A parameter that the client declares as JSON need not be an object.
+        return context.retyped(expression, target)
     if isinstance(expression, Literal):
         return _cast_literal(expression, target)
     if not registry.can_cast(source, target, explicit=False):
@@ -145,14 +146,14 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
 
 
 def settled(expression: Expression) -> Expression:
-    """A part that nothing gives a type is any JSON value."""
+    """Give an untyped subscript (an undeclared object key) the type ANY_JSON. Return other expressions unchanged."""
     if expression.type.kind == "undefined" and isinstance(expression, Call) and expression.function == "subscript":
         return Call("subscript", expression.arguments, ANY_JSON)
     return expression
 
 
 def _read_as(expression: Expression, target: DataType) -> Expression:
-    """A value of no known type, which came out of a subquery or a view, as the type that is wanted: as a part is read."""
+    """Convert an ANY_JSON value from a subquery or view to ``target``, by the rules for reading an undeclared key."""
     name = Literal("value", TEXT)
     carrier = Call("_map", (name, expression), object_of((Field("value", ANY_JSON),)))
     return Call("subscript", (carrier, name), target)
@@ -161,10 +162,10 @@ def _read_as(expression: Expression, target: DataType) -> Expression:
 def resolved(
     resolve: Callable[[list[DataType]], registry.Resolution], arguments: Sequence[Expression]
 ) -> tuple[registry.Resolution, list[Expression]]:
-    """The signature for the arguments, and they as it sees them.
+    """Choose a function's overload with ``resolve``, and return it with the arguments adapted to it.
 
-    A part that nothing gives a type, taken by a parameter of any type, is any JSON value there: that changes what a
-    function makes of it (an array of them).
+    An untyped subscript that is passed to a parameter of any type becomes ANY_JSON. That can change the result type,
+    for example to an array of JSON values.
     """
     known = exact_numbers(arguments)
     types = [UNDEFINED if argument.type == ANY_JSON else argument.type for argument in known]
@@ -177,14 +178,17 @@ def resolved(
 
 
 def exact_numbers(expressions: Sequence[Expression]) -> list[Expression]:
-    """Beside a numeric, a constant with a point is the decimal that was written, not the nearest binary fraction."""
+    """Convert float literals to numerics if any of the expressions is a numeric.
+
+    The literal then has the decimal value that was written, not the nearest binary fraction.
+    """
     if not any(expression.type.kind == "numeric" for expression in expressions):
         return list(expressions)
     return [exact_number(e) if e.type == DOUBLE and isinstance(e, Literal) else e for e in expressions]
 
 
 def exact_number(literal: Literal) -> Literal:
-    """A constant as a numeric of its own digits, or as it is if it is no number."""
+    """Convert a literal to a numeric with exactly its written digits. Return it unchanged if it is not a number."""
     try:
         written = literal if literal.written is None else Literal(literal.written, TEXT)
         text = None if literal.value is None else convert(written.value, written.type, NUMERIC)
@@ -194,13 +198,14 @@ def exact_number(literal: Literal) -> Literal:
 
 
 def _is_wider(source: DataType, target: DataType) -> bool:
-    """Whether every value of the source is a value of the target as it is (``varchar(3)`` as ``text``)."""
+    """Return True if every value of ``source`` is valid for ``target`` unchanged, as ``varchar(3)`` is for ``text``."""
     if source.kind == target.kind == "integer":
         return True
     return source.kind == target.kind == "text" and target.length is None
 
 
 def _relabelled(expression: Expression, target: DataType) -> Expression:
+    """Return a column with its type changed to ``target`` without a cast. Return other expressions unchanged."""
     return msgspec.structs.replace(expression, type=target) if isinstance(expression, Column) else expression
 
 
@@ -224,7 +229,7 @@ def _cast_literal(literal: Literal, target: DataType) -> Expression:
 
 
 def _fits(part: Any, source: DataType | None, target: DataType) -> bool:
-    """Whether a part of an object can be what is wanted of it."""
+    """Return True if the value can be implicitly converted to ``target`` as a field of an object."""
     known = object_of(() if source is None else (Field("part", source),))
     try:
         convert({"part": part}, known, object_of((Field("part", target),)), is_implicit=True)
@@ -234,7 +239,7 @@ def _fits(part: Any, source: DataType | None, target: DataType) -> bool:
 
 
 def _no_conversion(literal: Literal, target: DataType) -> ConversionError:
-    """The refusal of a constant, in CrateDB's words."""
+    """Return the ConversionError, with CrateDB's message, for a literal that cannot be cast."""
     value = literal.value
     if isinstance(value, dict) and target.kind == "object":
         for name, part in value.items():
@@ -244,7 +249,7 @@ def _no_conversion(literal: Literal, target: DataType) -> ConversionError:
                     f"Cannot cast object element `{name}` with value `{plain_text(part)}` to type `{wanted.name}`"
                 )
     if isinstance(value, list) and literal.type.element is not None and target.element is not None:
-        # The element that does not fit says more than the whole array.
+        # Naming the offending element is more helpful than naming the whole array.
         for item in value:
             if item is not None and not _fits(item, literal.type.element, target.element):
                 return _no_conversion(Literal(item, literal.type.element), target.element)
@@ -255,9 +260,10 @@ def _no_conversion(literal: Literal, target: DataType) -> ConversionError:
 
 
 def merged(left: DataType, right: DataType) -> DataType:
-    """The type two expressions are cast to: the one of higher precedence if it can take the other, else the other.
+    """Return the common type for implicit casts of two types.
 
-    If neither can, it is the former, and the cast will say so.
+    That is the type of higher precedence if both can be cast to it, and otherwise the other one. If neither works, the
+    type of higher precedence is returned and the cast reports the error.
     """
     target = common_type(left, right)
     if ANY_JSON in (left, right):
@@ -269,9 +275,9 @@ def merged(left: DataType, right: DataType) -> DataType:
 
 
 def common(types: Sequence[DataType]) -> DataType:
-    """The type that all of them are cast to."""
+    """Return the common type to which all of the types are implicitly cast."""
     result = UNDEFINED
-    #: What changes nothing any more: lists of thousands of literals have one type or two.
+    #: The last type that left the result unchanged. Lists of thousands of literals have only one or two types.
     settling: DataType | None = None
     for one in types:
         if one is not settling:
@@ -283,7 +289,7 @@ def common(types: Sequence[DataType]) -> DataType:
 def same_types(
     context: Context, expressions: Sequence[Expression], *, keeps_column: bool = False
 ) -> tuple[Expression, ...]:
-    """The expressions, all cast to their common type; with ``keeps_column`` constants that fit take the column's."""
+    """Cast all expressions to their common type. With ``keeps_column``, constants that fit take the column's type."""
     expressions = exact_numbers(expressions)
     target = common([expression.type for expression in expressions])
     if target.kind == "undefined":
@@ -297,10 +303,10 @@ def same_types(
 
 
 def comparable(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
-    """Both sides of a comparison with one type.
+    """Return both sides of a comparison, cast to a common type if there is one.
 
-    A whole number beside an integer column takes the column's type if it fits, so that the column stays bare: an index
-    or a primary key can only be used on a bare column.
+    An integer literal that is compared with an integer column takes the column's type if it fits. The column then needs
+    no cast, which would prevent the use of an index or the primary key.
     """
     if left.type == right.type:
         return left, right
@@ -316,7 +322,7 @@ def comparable(context: Context, left: Expression, right: Expression) -> tuple[E
     narrowed = _narrowed(right, left)
     if narrowed is not None:
         return narrowed, right
-    # A text column beside a number: the number becomes text, as in CrateDB (no value of the column has to be a number).
+    # As in CrateDB, a number compared with a text column becomes text, so the column's values need not be numbers.
     if isinstance(left, Column) and isinstance(right, Literal) and left.type.kind == "text" and right.type.is_numeric:
         return left, cast_to(context, right, left.type)
     if isinstance(right, Column) and isinstance(left, Literal) and right.type.kind == "text" and left.type.is_numeric:
@@ -325,16 +331,16 @@ def comparable(context: Context, left: Expression, right: Expression) -> tuple[E
     if ANY_JSON not in (left.type, right.type) and not (
         registry.can_cast(left.type, target, explicit=False) and registry.can_cast(right.type, target, explicit=False)
     ):
-        # No overload takes them either, and its refusal names the whole comparison.
+        # No overload accepts these types either, and that error names the whole comparison.
         return left, right
     return cast_to(context, left, target), cast_to(context, right, target)
 
 
 def with_blanks(context: Context, expressions: Sequence[Expression]) -> tuple[Expression, ...] | None:
-    """What is compared with a ``character(n)``, filled up with blanks as its values are: trailing blanks mean nothing there.
+    """Pad the operands of a comparison with a ``character(n)`` to one length, so that trailing spaces do not matter.
 
-    None if there is no ``character(n)``, or if something beside it is neither one nor a constant: then all are texts,
-    and what fills up a ``character(n)`` is no part of its text.
+    Return None if there is no ``character(n)``, or if another operand is neither one nor a string constant. All
+    operands are then compared as text, without the padding.
     """
     lengths = [e.type.length or 1 for e in expressions if e.type.kind == "character"]
     if not lengths:
@@ -352,7 +358,7 @@ def with_blanks(context: Context, expressions: Sequence[Expression]) -> tuple[Ex
 
 
 def filled_up(context: Context, constant: Expression, target: DataType) -> Expression:
-    """A text, or an array of texts, as values of a ``character(n)``; one that is longer equals none of them."""
+    """Pad a string constant, or an array of them, to a ``character(n)`` type. A longer string equals no such value."""
     wanted, given = target, TEXT
     if constant.type.element is not None:
         wanted, given = array_of(target), array_of(TEXT)
@@ -362,11 +368,12 @@ def filled_up(context: Context, constant: Expression, target: DataType) -> Expre
 
 
 def _narrowed(operand: Expression, literal: Expression) -> Literal | None:
+    """Return the literal converted to the operand's integer or numeric type, or None if it does not fit exactly."""
     kind = operand.type.kind
     if not isinstance(literal, Literal) or isinstance(operand, Literal):
         return None
     if operand.type.precision is not None and literal.type.is_numeric and literal.value is not None:
-        # A numeric(p, s) beside a number that it can hold.
+        # A numeric(p, s) is compared with a number that it may be able to hold.
         exact = exact_number(literal)
         return (
             Literal(convert(exact.value, exact.type, operand.type), operand.type) if _is_held(exact, operand) else None
@@ -388,15 +395,19 @@ def _narrowed(operand: Expression, literal: Expression) -> Literal | None:
 
 
 def _is_held(number: Literal, operand: Expression) -> bool:
+    """Return True if the operand's numeric type can hold the literal exactly."""
     return number.type.kind == "numeric" and common_type(operand.type, number.type) == operand.type
 
 
-#: What ``||`` joins with NULL of its own kind.
+#: The types for which ``||`` reads an untyped NULL as a value of the same type.
 _JOINED: Final = frozenset({"text", "character", "array", "object", "json", "jsonb", "undefined"})
 
 
 def appendable(operand: Expression, other: Expression) -> Expression:
-    """An operand of ``||``: NULL beside what is neither text nor array nor object is an array, to which that is appended."""
+    """Return an operand of ``||``.
+
+    An untyped NULL becomes an array if ``other`` is not a string, array, object or JSON.
+    """
     is_null = isinstance(operand, Literal) and operand.type == UNDEFINED
     return Literal(None, array_of(other.type)) if is_null and other.type.kind not in _JOINED else operand
 
@@ -405,7 +416,10 @@ _INFINITE: Final = float("inf")
 
 
 def _fit_columns(expressions: Sequence[Expression], target: DataType) -> DataType:
-    """The type of the only expression that is no constant, if all constants fit it (``id IN (1, 2)`` of a smallint)."""
+    """Return the type of the non-constant expressions if they share one that all literals fit, else ``target``.
+
+    For example, ``id IN (1, 2)`` on a smallint column is compared as smallint.
+    """
     others = {e.type for e in expressions if not isinstance(e, Literal | Parameter)}
     if len(others) != 1:
         return target

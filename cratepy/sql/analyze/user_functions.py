@@ -1,4 +1,7 @@
-"""CREATE and DROP FUNCTION, and the calls of such functions. A built-in function of the same name goes first, unless a schema is named."""
+"""Analyzes CREATE FUNCTION, DROP FUNCTION and calls of user-defined functions.
+
+A built-in function of the same name takes precedence, unless the call names a schema.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,12 @@ from cratepy.sql.parse.statement_tree import FunctionNode
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 
-#: Who may write to a table need not be allowed to call the functions in its definition.
+#: Clauses of a table definition. A user who writes to the table needs no privilege on the functions in them.
 _STORED_PLACES: Final = frozenset({"DEFAULT", "CHECK", "a generated column"})
 
 
 def define_function(context: Context, node: FunctionNode) -> Command:
+    """Return the command for CREATE FUNCTION or DROP FUNCTION."""
     parameters = tuple(data_type(context, written) for written in node.parameters)
     if node.result is None:
         return _drop(context, node, parameters)
@@ -56,11 +60,14 @@ def define_function(context: Context, node: FunctionNode) -> Command:
         if known.is_aggregate != function.is_aggregate or (
             known.key == function.key and known.result != function.result and _is_stored(context, known)
         ):
-            raise SQLParseError(f"The {known.key} is of another kind or has another result; drop it first")
+            raise SQLParseError(
+                f"The {known.key} already exists as another kind of function or with another result type; drop it first"
+            )
     return PutObjects(objects=(function,), if_exists="replace" if node.is_optional else "fail")
 
 
 def _is_stored(context: Context, function: UserFunction) -> bool:
+    """Return True if a generated column or a default of any table calls the function."""
     tables = context.catalog.state.tables.values()
     return any(
         function.sql_name in (c.generated_sql or c.default_sql or "")
@@ -82,7 +89,7 @@ def _drop(context: Context, node: FunctionNode, parameters: tuple[DataType, ...]
 
 
 def user_call(a: ExpressionAnalyzer, node: tree.Function, overloads: list[UserFunction]) -> Expression:
-    """An aggregate is a function of the ``array_agg`` of each argument."""
+    """Resolve a call of a user-defined function. An aggregate is called with the ``array_agg`` of each argument."""
     if a.place not in _STORED_PLACES or a.context.is_defining:
         a.context.catalog.access.require("DQL", overloads[0].name.schema)
     if overloads[0].is_aggregate and not (node.is_distinct and len(node.arguments) > 1):

@@ -1,4 +1,7 @@
-"""CREATE, ALTER and DROP TYPE. They need DDL on the type's schema. ``CatalogView.sees_type`` says who may use one."""
+"""Analyzes CREATE, ALTER and DROP TYPE, which require DDL on the type's schema.
+
+``CatalogView.sees_type`` decides which users may use a type.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,10 @@ def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
 
 
 def _new_oid(context: Context) -> int:
-    """By chance, because a type travels to other clusters with its tables. The next ones are its array's and its relation's."""
+    """Return an unused random oid for a new type. The oids after it are for its array type and its relation.
+
+    The oid is random because a type is copied to other clusters along with its tables.
+    """
     taken = set(map(type_oid, context.catalog.state.user_types()))
     oid = 0x1000_0000 | (zlib.crc32(context.new_uuid().encode()) & 0x0FFF_FFFC)
     while oid in taken:
@@ -66,6 +72,7 @@ def drop_types(context: Context, node: DropNode) -> DropObjects:
 
 
 def _own_type(context: Context, name: tuple[str, ...]) -> DataType:
+    """Return the user-defined type with this name, after checking that the user has DDL on its schema."""
     known = context.catalog.user_type(name)
     if known is None:
         raise TypeUnknown(f'type "{".".join(name)}" does not exist')

@@ -14,9 +14,10 @@ from cratepy.sql.parse import tree
 
 
 def refuse_view_cycle(context: Context, view: ViewDefinition, *, replaces: RelationName) -> None:
-    """Expands the view in the state that the statement would leave, and raises ViewCycle if that never ends.
+    """Raise ViewCycle if the view would read itself once the statement has run.
 
-    The present state would not do: the view's new name can also hide a relation that comes later in a search path.
+    The view is expanded in the state that the statement would leave. The current state is not enough, because the
+    view's new name can also hide a relation that comes later in a search path.
     """
     state = context.catalog.state
     others = {key: known for key, known in state.views.items() if known.name != replaces}

@@ -1,4 +1,4 @@
-"""What the analyzer asks of expressions and relations; taking them apart is ``sql.plan.walk``'s."""
+"""Inspects expressions, relations and syntax trees for the analyzer. ``sql.plan.walk`` provides the traversal."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cratepy.sql.plan.walk import parts
 
 
 def nodes(expression: Expression) -> Iterator[Expression]:
-    """The expression and everything in it, outermost first."""
+    """Yield the expression and all of its subexpressions, parents before children."""
     stack = [expression]
     while stack:
         current = stack.pop()
@@ -25,12 +25,12 @@ def column_ids(expression: Expression) -> set[int]:
 
 
 def key_of(expression: Expression) -> bytes:
-    """Equal expressions have equal keys (they may hold lists and so have no hash)."""
+    """Return a hashable key that is equal for equal expressions, which may contain lists and so are not hashable."""
     return msgspec.msgpack.encode(expression)
 
 
 def is_written_alike(one: Any, other: Any) -> bool:
-    """Whether two nodes of a parsed statement say the same, wherever each of them stands."""
+    """Return True if two syntax nodes are equal, ignoring their positions in the SQL text."""
     if isinstance(one, tuple) and isinstance(other, tuple):
         return len(one) == len(other) and all(map(is_written_alike, one, other))
     if not isinstance(one, msgspec.Struct) or type(one) is not type(other):
@@ -40,7 +40,7 @@ def is_written_alike(one: Any, other: Any) -> bool:
 
 
 def outer_ids(relation: Any) -> set[int]:
-    """The ids that OuterColumns anywhere in a relation name."""
+    """Return the ids of all OuterColumns anywhere in a relation."""
     found: set[int] = set()
     stack: list[Any] = [relation]
     while stack:

@@ -1,1 +1,5 @@
-"""Statements in the SQL of other databases, translated into ours."""
+"""Translates statements from the SQL dialects of other databases into cratepy's SQL, using sqlglot.
+
+Start at `translation.py`. `rewrites.py` covers differences in functions, and `quoting.py` checks that quoted text stays
+quoted.
+"""

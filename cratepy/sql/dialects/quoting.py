@@ -26,16 +26,16 @@ _STANDARD_STRING: Final = re.compile(r"'(?:[^']|'')*+'")
 
 
 def find_pasted_keyword(tree: exp.Expr, tokens: Sequence[Token]) -> Token | None:
-    """Return a quoted token of which sqlglot's parser has made a keyword that is none."""
+    """Return a quoted token that sqlglot's parser has turned into a bogus keyword, or None if there is none."""
     pasted = {node.name.upper() for node in tree.find_all(exp.Var) if not _KEYWORDS.fullmatch(node.name)}
     return next((token for token in _quoted(tokens) if token.text.upper() in pasted), None) if pasted else None
 
 
 def find_unquoted(tokens: Sequence[Token], output: str, translate: Callable[[], str]) -> Token | None:
-    """Return a quoted token whose content stands outside of quotes in the output.
+    """Return a quoted token whose content ends up outside of quotes in the output, or None if there is none.
 
-    Tokens that are not found unchanged in the output, such as formats and paths, get marks. The statement is then
-    translated again, and every mark has to end up in quotes. ``translate`` gives "" if the marks are refused.
+    Tokens that do not appear unchanged in the output, such as formats and paths, are marked. The statement is then
+    translated again, and every mark must end up in quotes. ``translate`` returns "" if it rejects the marked statement.
     """
     given = Counter(token.text for token in _quoted(tokens))
     changed = given - Counter(_contents(output)) if given else given
@@ -43,7 +43,7 @@ def find_unquoted(tokens: Sequence[Token], output: str, translate: Callable[[], 
     if not suspects:
         return None
     for token, text in suspects:
-        # After each quote, or else at the end: a path with a mark at its end would no longer be read as a path.
+        # Mark after each quote, or else at the end. A path with a mark at its end would no longer parse as a path.
         marked = re.sub(r"""['"]|\$(?=\w*\$)|(?<=\$)\w*\$""", rf"\g<0>{_MARK}", text)
         token.text = marked if marked != text else text + _MARK
     try:
@@ -59,7 +59,10 @@ def find_unquoted(tokens: Sequence[Token], output: str, translate: Callable[[], 
 
 
 def find_other_escape(text: str, tokens: Sequence[Token]) -> Token | None:
-    """Return a string that ends elsewhere by our rules than by the dialect's, as one with ``\\'`` in MySQL does."""
+    """Return a quoted token that ends elsewhere by our rules than by the dialect's, or None.
+
+    An example is a MySQL string that contains a backslash-escaped quote.
+    """
     for token in tokens:
         written = text[token.start : token.end + 1]
         is_plain = written.startswith("'") and not re.fullmatch(r"\W[eE]", text[max(token.start - 2, 0) : token.start])
@@ -71,6 +74,7 @@ def find_other_escape(text: str, tokens: Sequence[Token]) -> Token | None:
 
 
 def _quoted(tokens: Sequence[Token]) -> list[Token]:
+    """Return the strings and quoted names among the tokens that contain more than a single word."""
     return [
         token
         for token in tokens

@@ -1,4 +1,4 @@
-"""What sqlglot does not write for PostgreSQL, or what would mean something else here: each as an expression of ours."""
+"""Rewrites the expressions that sqlglot cannot write for PostgreSQL, or that would mean something else in cratepy."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cratepy.errors import StatementTooComplex
 from cratepy.functions.registry import is_aggregate
 from cratepy.model.compile_budget import spend
 
-#: ``:name`` is the argument that sqlglot calls so. A call with further arguments is left as it is.
+#: SQL templates in which ``:name`` is sqlglot's argument of that name. A call with more arguments is not rewritten.
 _TEMPLATES: Final[dict[type, str]] = {
     exp.ApproxDistinct: "hyperloglog_distinct(:this)",
     exp.ApproxQuantile: "percentile(:this, :quantile)",
@@ -44,14 +44,14 @@ _NAMES: Final[dict[type, str]] = {
     exp.Variance: "var_samp",
     exp.Stddev: "stddev_samp",
 }
-#: sqlglot would take the origin of these calls for a unit. Under this name it does not know them and keeps it.
+#: sqlglot would mistake the origin argument of these calls for a unit. It leaves a call with this unknown name alone.
 _DATE_BIN: Final = "_kept_date_bin"
 KEPT_CALLS: Final = {"date_bin": _DATE_BIN, "time_bucket": _DATE_BIN}
-#: About the characters that a node adds to the SQL of its arguments.
+#: An estimate of the characters that a node adds to the SQL of its arguments.
 _NODE_CHARS: Final = 8
-#: Where LIKE does not mind capitals.
+#: Dialects in which LIKE is case-insensitive.
 _LIKE_IN_ANY_CASE: Final = ("mysql", "sqlite", "tsql")
-#: Where a cast to a whole number cuts the fraction off, as here; the others round.
+#: Dialects in which a cast to an integer truncates, as in cratepy. The others round.
 _CUTTING_CASTS: Final = (
     "sqlite",
     "clickhouse",
@@ -63,15 +63,15 @@ _CUTTING_CASTS: Final = (
     "doris",
     "starrocks",
 )
-#: Where a pattern has to match the whole text, as here.
+#: Dialects in which a regular expression must match the whole string, as in cratepy.
 _WHOLE_MATCHES: Final = ("snowflake",)
 
 
 def rewritten(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr:
-    """Return the tree, changed in place from its leaves up. Raises StatementTooComplex if its SQL would grow too much.
+    """Rewrite the tree in place, bottom-up, and return it. Raise StatementTooComplex if its SQL would grow too much.
 
-    Our templates and sqlglot's write some arguments several times, which is exponential if such calls are nested. The
-    size of each part is estimated from above, and a part that may be too large is written out and measured.
+    Our templates and sqlglot's repeat some arguments, which is exponential if such calls are nested. An upper bound is
+    computed for the size of each subtree, and one that may be too large is written out and measured.
     """
     chars_max = limits.TRANSLATED_CHARS_BASE + limits.TRANSLATED_CHARS_FACTOR * source_chars
     argument_chars: dict[int, list[int]] = {}
@@ -94,6 +94,7 @@ def rewritten(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr:
 
 
 def _ours(node: Any, dialect: str) -> exp.Expr | None:
+    """Return the cratepy equivalent of a node, or None to keep the node. GROUP BY ALL is expanded in place."""
     given = {name: value for name, value in node.args.items() if isinstance(value, exp.Expr)}
     template = _TEMPLATES.get(type(node))
     if template and all(f":{name}" in template for name in given) and not node.expressions:
@@ -127,7 +128,7 @@ def _ours(node: Any, dialect: str) -> exp.Expr | None:
 
 
 def _is_ours(item: exp.Expr) -> bool:
-    """Whether it calls an aggregate that sqlglot does not know as one."""
+    """Return True if the item calls a cratepy aggregate that sqlglot does not recognize as an aggregate."""
     return any(is_aggregate(call.name.lower()) for call in item.find_all(exp.Anonymous))
 
 

@@ -1,6 +1,7 @@
-"""Reads a text with sqlglot and writes it in our SQL, which is PostgreSQL's but for :mod:`cratepy.sql.dialects.rewrites`.
+"""Translates SQL text with sqlglot into cratepy's SQL: PostgreSQL's, plus :mod:`cratepy.sql.dialects.rewrites`.
 
-Queries, changes of rows, CREATE and DROP of tables and views are translated. All else stays as it is, so that SET, REFRESH and COPY work in every dialect.
+Queries, writes, and CREATE and DROP of tables and views are translated. Other statements pass through unchanged, so
+that SET, REFRESH and COPY work in every dialect.
 """
 
 from __future__ import annotations
@@ -25,13 +26,16 @@ from cratepy.sql.parse.parser import parse
 _TRANSLATED: Final = frozenset({"select", "with", "from", "values", "(", "insert", "update", "delete", "merge"})
 _DEFINITION: Final = re.compile(r"(create|drop)\s+(or\s+replace\s+|temp\w*\s+)*(table|view)\b", re.IGNORECASE)
 _EXPLAIN: Final = re.compile(r"explain\s+((analyze|verbose)\s+)?(?!explain|\s|\()", re.IGNORECASE)
-#: How many parts of a statement are tried to find the one that cannot be translated, and how much of it is shown.
+#: How many subexpressions are tried to find the untranslatable one, and how much of it an error shows.
 _SUSPECTS_MAX: Final = 100
 _SHOWN_CHARS: Final = 100
 
 
 def translated(text: str, name: str) -> list[tuple[int, str]] | None:
-    """Return the statements with their offsets in the text, or None if a driver has written it in PostgreSQL's SQL."""
+    """Translate SQL text from the dialect ``name``, and return each statement with its offset in the text.
+
+    Return None if the text refers to pg_catalog, which marks it as a driver's query in PostgreSQL's SQL.
+    """
     count_text(len(text))
     try:
         all_tokens = Dialect.get_or_raise(name).tokenize(text)
@@ -52,7 +56,7 @@ def translated(text: str, name: str) -> list[tuple[int, str]] | None:
 
 
 def _names_catalog(tokens: list[Token]) -> bool:
-    """Return whether the SQL names pg_catalog. A user's string that mentions it must not change the dialect."""
+    """Return True if the SQL refers to pg_catalog. A user's string that mentions it must not change the dialect."""
     return any(
         (token.text == "pg_catalog" and following.token_type is TokenType.DOT)
         or (re.fullmatch(r"pg_catalog\.\w+", token.text) and following.token_type is TokenType.DCOLON)
@@ -69,7 +73,7 @@ def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
     for token, following in itertools.pairwise(tokens):
         if token.token_type is TokenType.VAR and following.token_type is TokenType.L_PAREN:
             token.text = KEPT_CALLS.get(token.text.lower(), token.text)
-    # Parameters get their numbers before anything is moved or repeated.
+    # Number the parameters before the translation moves or repeats any of them.
     marks = [token for token in tokens if token.token_type is TokenType.PLACEHOLDER and token.text == "?"]
     for number, token in enumerate(marks, 1):
         token.token_type, token.text = TokenType.VAR, f"${number}"
@@ -89,12 +93,14 @@ def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
     except RecursionError as error:
         raise StatementTooComplex(f"The statement is nested too deeply to be read as {name}") from error
     except (SqlglotError, AttributeError, LookupError, TypeError, ValueError) as error:
-        # Calls with arguments of a wrong number or kind end in any of these.
+        # A call with the wrong number or kind of arguments can make sqlglot raise any of these.
         raise UnsupportedFeature(f"line {tokens[0].line}:1: cannot be translated from {name}: {error}") from error
 
 
 def _parse(text: str, tokens: list[Token], name: str) -> exp.Expr | None:
-    """Parse one statement. sqlglot backtracks, for some nestings exponentially, so the nodes that it builds are bounded."""
+    """Parse one statement with sqlglot, limiting the nodes that it builds because its backtracking can
+    be exponential.
+    """
     nodes_max = limits.DIALECT_NODES_PER_TOKEN_MAX * len(tokens)
     parser = Dialect.get_or_raise(name).parser(max_nodes=nodes_max)
     if _type_nesting(tokens, parser.TYPE_TOKENS) > limits.DIALECT_TYPE_NESTING_MAX:
@@ -102,7 +108,7 @@ def _parse(text: str, tokens: list[Token], name: str) -> exp.Expr | None:
     try:
         return parser.parse(tokens, text)[0]
     finally:
-        # sqlglot takes its own refusal for a syntax error, and may go on to read the text in another way.
+        # sqlglot treats its own limit as a syntax error, and may go on to parse the text in another way.
         if parser._node_count > nodes_max:
             raise StatementTooComplex(f"The statement is too complex to be read as {name}")
 
@@ -120,11 +126,13 @@ def _type_nesting(tokens: list[Token], type_tokens: Container[TokenType]) -> int
 
 
 def _untranslated(own: str, text: str, tokens: list[Token], name: str) -> str:
+    """Return a statement unchanged, after checking that its quoted text ends where our parser would end it."""
     _refuse_token(find_other_escape(text, tokens), name)
     return own
 
 
 def _translate_again(text: str, tokens: list[Token], name: str) -> str:
+    """Translate the (marked) tokens for the quoting check. Return "" if sqlglot fails."""
     try:
         tree = _parse(text, tokens, name)
         return "" if tree is None else _sql(rewritten(tree, name, source_chars=len(text)))
@@ -133,12 +141,14 @@ def _translate_again(text: str, tokens: list[Token], name: str) -> str:
 
 
 def _refuse_token(token: Token | None, name: str) -> None:
+    """Raise UnsupportedFeature for a quoted token that would be read as SQL. Do nothing for None."""
     if token is not None:
         place = f"line {token.line}:{max(token.col - token.end + token.start, 1)}"
         raise UnsupportedFeature(f"{place}: this quoted text cannot be translated from {name}: it would be read as SQL")
 
 
 def _written(tree: exp.Expr, first: Token, name: str) -> str:
+    """Return the tree as cratepy SQL. If that fails to parse, raise UnsupportedFeature naming the subexpression."""
     try:
         text = _sql(tree)
         parse(text)
@@ -153,6 +163,7 @@ def _written(tree: exp.Expr, first: Token, name: str) -> str:
 
 
 def _is_refused(part: exp.Expr) -> bool:
+    """Return True if the subexpression cannot be written as SQL that cratepy parses."""
     try:
         parse(f"SELECT ({_sql(part)})")
     except (SqlglotError, ParsingError):

@@ -1,4 +1,4 @@
-"""psycopg, psycopg2, pg8000 and asyncpg: see ``test_drivers.py``."""
+"""The client program for psycopg, psycopg2, pg8000 and asyncpg that ``test_drivers.py`` runs."""
 
 import asyncio
 import importlib

@@ -1,4 +1,4 @@
-"""Django: the migrations of its own applications, their models, and inspectdb."""
+"""Exercises Django: the migrations and models of its built-in applications, and inspectdb."""
 
 import io
 import os

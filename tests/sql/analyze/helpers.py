@@ -1,4 +1,4 @@
-"""A small catalog, a short way to analyze, and relations as text."""
+"""Helpers for analyzer tests: a small catalog, shortcuts for analyzing SQL, and relations as text."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def analysis(
     types: Sequence[DataType | None] = (),
     session: SessionView | None = None,
 ) -> Analysis:
-    """The only statement of the text, analyzed."""
+    """Parse and analyze a single statement."""
     view = session if session is not None else SessionView()
     numbers = itertools.count(1)
     (parsed,) = parse(text)
@@ -82,7 +82,7 @@ def analysis(
 
 
 def with_tables(*texts: str, state: ClusterState = EMPTY) -> ClusterState:
-    """The state after some DDL."""
+    """Return the cluster state after applying the DDL statements."""
     for text in texts:
         statement = analysis(text, state).statement
         assert isinstance(statement, AnalyzedDirect)
@@ -104,7 +104,7 @@ TABLES = with_tables(
 
 
 def error_of(text: str, state: ClusterState = TABLES, **options: object) -> str:
-    """The error of a statement, labelled as over HTTP."""
+    """Return the error that analyzing a statement raises, labelled as over HTTP."""
     try:
         analysis(text, state, **options)  # type: ignore[arg-type]
     except CrateError as error:
@@ -113,28 +113,28 @@ def error_of(text: str, state: ClusterState = TABLES, **options: object) -> str:
 
 
 def names_of(text: str, state: ClusterState = TABLES) -> list[str]:
-    """The names of a query's output columns."""
+    """Return the names of a query's output columns."""
     columns = analysis(text, state).statement.columns  # type: ignore[union-attr]
     assert columns is not None
     return [column.name for column in columns]
 
 
 def types_of(text: str, state: ClusterState = TABLES) -> list[str]:
-    """The types of a query's output columns."""
+    """Return the type names of a query's output columns."""
     columns = analysis(text, state).statement.columns  # type: ignore[union-attr]
     assert columns is not None
     return [column.type.name for column in columns]
 
 
 def plan_of(text: str, state: ClusterState = TABLES) -> str:
-    """A query's relation as text."""
+    """Return a query's analyzed relation as text."""
     statement = analysis(text, state).statement
     assert isinstance(statement, AnalyzedQuery)
     return "\n".join(tree_lines(statement.relation))
 
 
 def tree_lines(relation: Relation, depth: int = 0) -> list[str]:
-    """One line per operator, indented."""
+    """Return one indented line per operator."""
     lines = ["  " * depth + _line(relation)]
     for child in children(relation):
         lines += tree_lines(child, depth + 1)
@@ -187,7 +187,7 @@ def _key(key: SortKey) -> str:
 
 
 def shown(expression: Expression) -> str:
-    """A typed expression as text; literals and casts with their types."""
+    """Format a typed expression, showing the types of literals and casts."""
     match expression:
         case Literal():
             return f"{expression.value!r}:{expression.type.name}"

@@ -1,4 +1,4 @@
-"""ALTER TABLE on columns that are there: the definition that comes of it, and refusals in CrateDB's words."""
+"""Tests ALTER TABLE on existing columns: the resulting definition, and CrateDB's error messages."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ STATE = with_tables(
 
 
 def changed(*texts: str) -> TableDefinition:
-    """The definition after the statements."""
+    """Return the table's definition after the statements."""
     state = with_tables(*texts, state=STATE)
     (table,) = state.tables.values()
     return table.definition
@@ -48,7 +48,7 @@ def test_a_name_inside_a_string_is_left_alone() -> None:
     assert table.definition.columns[1].generated_sql == "concat('a', \"b\") || 'a'"
 
 
-def test_a_dropped_column_goes_with_its_own_constraints_and_its_oid_is_not_used_again() -> None:
+def test_dropping_a_column_drops_its_constraints_and_does_not_reuse_its_oid() -> None:
     before = changed()
     after = changed(
         "alter table w drop constraint both", "alter table w drop column g, drop column a", "alter table w add a int"
@@ -58,7 +58,7 @@ def test_a_dropped_column_goes_with_its_own_constraints_and_its_oid_is_not_used_
     assert after.columns[-1].oid > max(column.oid for column in before.columns)
 
 
-def test_the_order_of_later_parts_survives_a_drop() -> None:
+def test_the_order_of_subcolumns_added_later_survives_a_drop() -> None:
     after = changed("alter table w add column o['later'] int", "alter table w drop column b")
     assert after.ordinals == ("id", "a", "o", "o['x']", "o['t']", "g", "f", 'Q"', "o['later']")
 
@@ -73,7 +73,7 @@ def test_a_table_is_closed_and_opened() -> None:
     assert not changed("alter table w close", "alter table w open").is_closed
 
 
-def test_a_new_column_brings_its_constraint() -> None:
+def test_an_added_column_keeps_its_check_constraint() -> None:
     statement = analysis("alter table w add column n int check (n > 5), add m int constraint mm check (m > 6)", STATE)
     assert isinstance(statement.statement, AnalyzedDirect)
     command = getattr(statement.statement.plan, "command", None)
@@ -86,7 +86,7 @@ def test_a_new_column_brings_its_constraint() -> None:
     assert [check.sql for check in after.checks][-1] == '"n" > 5'
 
 
-def test_dropping_what_need_not_be_there_changes_nothing() -> None:
+def test_drop_column_if_exists_of_a_missing_column_changes_nothing() -> None:
     statement = analysis("alter table w drop column if exists nosuch, drop column if exists o['no']", STATE).statement
     assert isinstance(statement, AnalyzedDirect)
     assert getattr(statement.plan, "command", None) == ChangeTable(definition=changed())
@@ -118,7 +118,7 @@ def test_dropping_what_need_not_be_there_changes_nothing() -> None:
         ("add column n int constraint both check (n > 0)", "SQLParseException[a check constraint of the same name is already declared [both]]"),
     ],
 )  # fmt: skip
-def test_wrong_changes_are_refused_with_these_words(text: str, error: str) -> None:
+def test_invalid_changes_give_the_expected_errors(text: str, error: str) -> None:
     assert error_of(f"alter table w {text}", STATE).startswith(error)
 
 
@@ -132,6 +132,6 @@ def test_all_columns_cannot_be_dropped() -> None:
 @pytest.mark.parametrize(
     "text", ["select * from w", "insert into w (id) values (1)", "refresh table w", "delete from w"]
 )
-def test_a_closed_table_says_so(text: str) -> None:
+def test_statements_on_a_closed_table_report_that_it_is_closed(text: str) -> None:
     state = with_tables("alter table w close", state=STATE)
     assert "as it is currently closed." in error_of(text, state)

@@ -1,4 +1,4 @@
-"""DDL: commands for the master, and refusals in CrateDB's words."""
+"""Tests the commands that DDL statements produce, and CrateDB's error messages."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_shards_default_to_four_or_two_for_each_data_node() -> None:
     assert definition("create table x (a int)").routing_shards == 1024
 
 
-def test_the_tree_of_a_shape_is_kept_for_show_create_table() -> None:
+def test_the_index_method_of_a_shape_is_kept_for_show_create_table() -> None:
     table = definition(
         "create table x (a geo_shape, b geo_shape index using quadtree, "
         "c geo_shape index using geohash with (precision = '1m', distance_error_pct = 0.25))"
@@ -73,7 +73,7 @@ def test_the_tree_of_a_shape_is_kept_for_show_create_table() -> None:
     assert '"b" GEO_SHAPE INDEX USING QUADTREE,' in text
 
 
-def test_show_create_table_prints_what_makes_the_table_again() -> None:
+def test_show_create_table_prints_a_statement_that_recreates_the_table() -> None:
     text = (
         "CREATE TABLE x (a int NOT NULL, o object(strict) AS (k int, l array(text)), n numeric(5, 2), f text INDEX OFF,"
         " g AS (a * 2), PRIMARY KEY (a)) CLUSTERED BY (a) INTO 3 SHARDS WITH (\"translog.durability\" = 'async')"
@@ -131,7 +131,7 @@ def test_show_create_table_prints_what_makes_the_table_again() -> None:
         ("create table x as select 1, 1", 'SQLParseException[column "1" specified more than once]'),
     ],
 )  # fmt: skip
-def test_wrong_ddl_is_refused_with_these_words(text: str, error: str) -> None:
+def test_invalid_ddl_gives_the_expected_errors(text: str, error: str) -> None:
     assert error_of(text) == error
 
 
@@ -173,7 +173,7 @@ def test_other_ddl_becomes_commands() -> None:
     assert reset == AlterTableSettings(name=RelationName("doc", "t"), settings={"refresh_interval": None})
 
 
-def test_add_column_adds_columns_and_parts_of_objects() -> None:
+def test_add_column_adds_columns_and_subcolumns() -> None:
     added = command("alter table t add column x int, add o['p']['r'] text")
     assert isinstance(added, AddColumns)
     assert [(column.name, column.type.name) for column in added.columns] == [("x", "integer")]
@@ -195,7 +195,7 @@ def test_ddl_is_never_cached() -> None:
     assert analysis("select * from t", TABLES).is_cacheable
 
 
-def test_indexes_of_columns_parts_and_with_names() -> None:
+def test_column_subcolumn_and_named_indexes_are_defined() -> None:
     table = definition(
         "create table x (a text index using fulltext, b text index using fulltext with (analyzer = 'english'),"
         " c text index off, d text index using nosuch, o object as (t text index using fulltext with (analyzer = 'stop')),"
@@ -216,7 +216,7 @@ def test_indexes_of_columns_parts_and_with_names() -> None:
 
 
 def test_show_create_table_prints_indexes() -> None:
-    # The table t4 of the captured statements, with a named plain index and an index on a part beside.
+    # Table t4 of the captured statements, plus a named plain index and an index on a sub-column.
     table = definition(
         "create table x (a text index off, b text index using fulltext with (analyzer='english'), o object as"
         " (t text index using fulltext), index ft using fulltext (a, b) with (analyzer='standard'), index pl using"
@@ -258,11 +258,11 @@ def test_show_create_table_prints_indexes() -> None:
         ),
     ],
 )
-def test_a_wrong_index_is_refused_with_these_words(elements: str, error: str) -> None:
+def test_an_invalid_index_gives_the_expected_error(elements: str, error: str) -> None:
     assert error_of(f"create table x ({elements})") == error
 
 
-def test_added_columns_bring_their_indexes() -> None:
+def test_added_columns_keep_their_indexes() -> None:
     state = with_tables("create table x (o object)", "create analyzer mine (tokenizer whitespace)")
     statement = analysis(
         "alter table x add a text index using fulltext with (analyzer = 'mine'), add o['t'] text index using fulltext",
@@ -277,7 +277,7 @@ def test_added_columns_bring_their_indexes() -> None:
     assert added.analyzers == (AnalyzerDefinition(name="mine", tokenizer="whitespace"),)
 
 
-def test_an_analyzer_is_its_parts_resolved() -> None:
+def test_the_components_of_an_analyzer_are_resolved_to_built_in_kinds() -> None:
     made = command(
         "create analyzer mine (tokenizer cut with (type = 'pattern', pattern = '-'), token_filters (lowercase, "
         "short with (type = 'truncate', length = 3)), char_filters (ph with (type = 'mapping', mappings = ['ph=>f'])))"
@@ -293,7 +293,7 @@ def test_an_analyzer_is_its_parts_resolved() -> None:
     )
 
 
-def test_an_analyzer_that_extends_another_takes_over_what_it_does_not_give() -> None:
+def test_an_analyzer_that_extends_another_inherits_the_omitted_components() -> None:
     state = with_tables("create analyzer one (tokenizer whitespace, token_filters (lowercase))")
     statement = analysis("create analyzer two extends one (token_filters (uppercase))", state).statement
     assert isinstance(statement, AnalyzedDirect)
@@ -335,5 +335,5 @@ def test_an_analyzer_that_extends_another_takes_over_what_it_does_not_give() -> 
         ),
     ],
 )
-def test_a_wrong_analyzer_is_refused_with_these_words(text: str, error: str) -> None:
+def test_an_invalid_analyzer_gives_the_expected_error(text: str, error: str) -> None:
     assert error_of(text) == error

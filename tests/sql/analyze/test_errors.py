@@ -1,4 +1,4 @@
-"""Refusals in CrateDB's words (captured from 6.4.3, unless marked as ours)."""
+"""Tests error messages, which were captured from CrateDB 6.4.3 unless they are marked as ours."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
             "explain (analyze, costs) select 1",
             "SQLParseException[The ANALYZE and COSTS options are not allowed together]",
         ),
-        # Ours: CrateDB's class, our words.
+        # Ours: CrateDB's error class with our own message.
         (
             "set global cluster.graceful_stop.min_availability = 'some'",
             "SQLParseException[Failed to parse value [some] for setting [cluster.graceful_stop.min_availability] must be one of "
@@ -157,7 +157,7 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
         ("create user mapping for x server s", "RoleUnknownException[Role 'x' does not exist]"),
     ],
 )
-def test_a_wrong_statement_is_refused_with_these_words(text: str, error: str) -> None:
+def test_an_invalid_statement_gives_the_expected_error(text: str, error: str) -> None:
     assert error_of(text) == error
 
 
@@ -187,9 +187,9 @@ def test_deep_expressions_are_too_complex_rather_than_a_crash() -> None:
     assert error_of(f"select {text} from t").startswith("SQLParseException[")
 
 
-def test_names_that_stand_for_more_and_more_queries_are_refused() -> None:
+def test_exponentially_expanding_with_queries_are_refused() -> None:
     doubling = ", ".join([f"c{i} AS (SELECT p.a FROM c{i - 1} p, c{i - 1} q)" for i in range(1, 30)])
     text = f"WITH c0 AS (SELECT 1 a), {doubling} SELECT * FROM c29"
     assert error_of(text) == (
-        "SQLParseException[Names of WITH and views stand for more than 500 queries in this statement]"
+        "SQLParseException[Views and WITH queries expand to more than 500 queries in this statement]"
     )

@@ -1,4 +1,4 @@
-"""COPY TO: the query behind it, and what is refused."""
+"""Tests COPY TO: the query that it builds, and its errors."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_whole_rows_are_objects_of_all_columns() -> None:
 
 
 @pytest.mark.parametrize(("table", "routing"), [("x", "coalesce"), ("y", "coalesce"), ("z", "_id")])
-def test_the_last_column_routes(table: str, routing: str) -> None:
+def test_the_last_column_is_the_routing_value(table: str, routing: str) -> None:
     assert copied(f"copy {table} (a) where a > 1 to directory '/d'").query.columns[-1].name == routing
 
 
@@ -50,5 +50,5 @@ def test_columns_are_arrays_unless_objects_are_asked_for() -> None:
         ("copy t (id, o['k']) from '/d'", "ParsingException[line 1:14: mismatched input '[' expecting ')']"),
     ],
 )  # fmt: skip
-def test_it_is_refused_with_these_words(text: str, error: str) -> None:
+def test_an_invalid_copy_gives_the_expected_error(text: str, error: str) -> None:
     assert error_of(text, TABLES) == error

@@ -1,4 +1,4 @@
-"""CREATE TABLE (LIKE …): what comes along, and what only if it is asked for."""
+"""Tests what CREATE TABLE (LIKE …) always copies, and what it copies only on request."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def made(options: str = "") -> TableDefinition:
     return next(table.definition for table in state.tables.values() if table.definition.name.name == "t")
 
 
-def test_columns_routing_and_shards_come_along() -> None:
+def test_columns_routing_and_shards_are_always_copied() -> None:
     table = made()
     assert [(column.name, column.type.name, column.is_nullable) for column in table.columns] == [
         ("a", "integer", False),
@@ -54,7 +54,7 @@ def test_including_all_is_the_same_table_under_another_name() -> None:
         ("including storage", (None, None, "plain", (), {"refresh_interval": 500})),
     ],
 )
-def test_parts_are_included_and_excluded_in_turn(options: str, expected: tuple[object, ...]) -> None:
+def test_including_and_excluding_options_apply_in_order(options: str, expected: tuple[object, ...]) -> None:
     table = made(options)
     columns = {column.name: column for column in table.columns}
     found = (
@@ -67,7 +67,7 @@ def test_parts_are_included_and_excluded_in_turn(options: str, expected: tuple[o
     assert found == expected
 
 
-def test_what_is_no_user_table_cannot_be_copied() -> None:
+def test_only_a_user_table_can_be_the_source() -> None:
     assert error_of("create table t (like sys.nodes)").startswith("OperationOnInaccessibleRelationException[")
     assert error_of("create table t (like nosuch)") == "RelationUnknown[Relation 'nosuch' unknown]"
     assert error_of("create table s (like s)", STATE) == "RelationAlreadyExists[Relation 'doc.s' already exists.]"

@@ -1,4 +1,4 @@
-"""MATCH: what it becomes, and how it is refused, in CrateDB's words."""
+"""Tests the analysis of MATCH, and CrateDB's error messages for it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STATE = with_tables(
     "create table e (id int, title text index using fulltext)",
     "create view v as select id, title as name, upper(tag) as u from d where n > 1",
 )
-#: Oids: columns first, then indexes in the order: parts of objects, named ones.
+#: Oids are assigned to columns first, then to sub-column indexes, then to named indexes.
 TITLE, BODY, WORDS, PART, NAMED, PLAIN = "c2", "c3", "c9", "c11", "c12", "c13"
 
 
@@ -65,7 +65,7 @@ def test_a_match_is_a_virtual_column_of_its_scan() -> None:
         ("words", WORDS),
     ],
 )
-def test_columns_parts_and_named_indexes_can_be_searched(written: str, source: str) -> None:
+def test_columns_subcolumns_and_named_indexes_can_be_searched(written: str, source: str) -> None:
     (match,) = matches(f"select id from d where match({written}, 'x')")
     assert match.columns == (IndexedSource(source),)
 
@@ -197,7 +197,7 @@ def test_an_update_does_not_read_the_columns_it_searches() -> None:
         ),
         (
             "select 1 from d where exists (select 1 from e where match(d.title, (select 'x')))",
-            "UnsupportedFeatureException[A subquery as the query term of MATCH must be where its table is]",
+            "UnsupportedFeatureException[A subquery as the query term of MATCH must be in the same query as the matched table]",
         ),
         (
             "select 1 from d where match(title, 'x') using best_fields with (nosuch = $1)",
@@ -242,7 +242,7 @@ def test_an_update_does_not_read_the_columns_it_searches() -> None:
         ),
     ],
 )
-def test_a_wrong_match_is_refused_with_these_words(text: str, error: str) -> None:
+def test_an_invalid_match_gives_the_expected_error(text: str, error: str) -> None:
     assert error_of(text, STATE) == error
 
 
@@ -255,7 +255,7 @@ def test_a_wrong_match_is_refused_with_these_words(text: str, error: str) -> Non
         ("using disjoint", "(NOT intersects(g, "),
     ],
 )
-def test_a_match_on_a_shape_is_a_relation_of_shapes(using: str, predicate: str) -> None:
+def test_a_match_on_a_shape_becomes_a_spatial_function(using: str, predicate: str) -> None:
     statement = analysis(f"select id from d where match(g, 'POINT (1 2)') {using}", STATE).statement
     assert isinstance(statement, AnalyzedQuery)
     (condition,) = [o.predicate for o in operators(statement.relation) if isinstance(o, Filter)]

@@ -1,4 +1,4 @@
-"""DROP and ALTER of objects of kinds that this server has none of: they are not there, in CrateDB's words."""
+"""Tests CrateDB's error messages for missing objects and for unsupported syntax."""
 
 from __future__ import annotations
 
@@ -28,5 +28,5 @@ from tests.sql.analyze.helpers import error_of
         ("declare c binary cursor for select 1", "UnsupportedFeatureException[BINARY mode in DECLARE is not supported]"),
     ],
 )  # fmt: skip
-def test_it_is_said_not_to_be_there(text: str, error: str) -> None:
+def test_a_missing_object_or_feature_gives_the_expected_error(text: str, error: str) -> None:
     assert error_of(text) == error

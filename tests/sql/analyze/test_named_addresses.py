@@ -29,7 +29,7 @@ def _plan(text: str, user: str) -> Any:
     return analysis(text, state=state, session=SessionView(user=user)).statement.plan
 
 
-def test_only_an_administrator_names_an_issuer() -> None:
+def test_only_an_administrator_can_set_a_jwt_issuer() -> None:
     chosen = "ALTER USER builder SET (jwt = {iss = 'https://chosen.invalid', username = 'b'})"
     with pytest.raises(MissingPrivilege, match="AL"):
         _plan(chosen, "builder")
@@ -41,7 +41,7 @@ def test_only_an_administrator_names_an_issuer() -> None:
 @pytest.mark.parametrize(
     ("user", "named_by"), [("builder", "user"), ("admin", "administrator"), ("crate", "superuser")]
 )
-def test_a_repository_records_who_named_its_address(user: str, named_by: str) -> None:
+def test_a_repository_records_the_authority_of_the_user_who_set_its_address(user: str, named_by: str) -> None:
     assert _plan(f"CREATE REPOSITORY n TYPE s3 WITH (bucket = 'b', {KEYS})", user).repository.named_by == named_by
     assert _plan(f"ALTER REPOSITORY r SET (endpoint = 'e.invalid', {KEYS})", user).repository.named_by == named_by
     assert _plan("ALTER REPOSITORY r SET (compress = false)", user).repository.named_by == "superuser"

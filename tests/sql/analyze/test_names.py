@@ -1,4 +1,4 @@
-"""Names and types of output columns. Expected: what CrateDB 6.4.3 answers (captured), unless a comment says otherwise."""
+"""Tests the names and types of output columns, as captured from CrateDB 6.4.3 unless a comment says otherwise."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_an_expression_has_a_type(expression: str, kind: str) -> None:
     assert types_of(f"select {expression}") == [kind]
 
 
-def test_parts_of_a_union_meet_in_one_type() -> None:
+def test_the_branches_of_a_union_get_a_common_type() -> None:
     assert types_of("select 1 union all select 2.5") == ["double precision"]
     assert types_of("select null union all select 'a'") == ["text"]
 

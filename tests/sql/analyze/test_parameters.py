@@ -1,4 +1,4 @@
-"""Types of parameters: from their place, from the client, or text."""
+"""Tests that a parameter's type comes from the client or from its context, and is text otherwise."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from tests.sql.analyze.helpers import TABLES, analysis, plan_of
         ("kill $1", ["text"]),
     ],
 )
-def test_a_parameter_takes_the_type_of_its_place(text: str, types: list[str]) -> None:
+def test_a_parameter_takes_the_type_that_its_context_requires(text: str, types: list[str]) -> None:
     assert [kind.name for kind in analysis(text, TABLES).parameter_types] == types
 
 
-def test_a_type_found_later_counts_for_the_earlier_use() -> None:
+def test_a_type_inferred_later_applies_to_the_earlier_use() -> None:
     found = analysis("select $1 from t where id = $1", TABLES)
     assert [kind.name for kind in found.parameter_types] == ["integer"]
     assert [column.type.name for column in found.statement.columns] == ["integer"]  # type: ignore[union-attr]
@@ -45,5 +45,5 @@ def test_a_given_type_is_kept_and_cast() -> None:
     assert found.parameter_types == (BIGINT,)
 
 
-def test_a_column_compared_with_a_parameter_stays_bare() -> None:
+def test_a_column_compared_with_a_parameter_is_not_cast() -> None:
     assert "op_=(id, $1:integer)" in plan_of("select id from t where id = $1")

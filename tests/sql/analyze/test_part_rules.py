@@ -1,4 +1,4 @@
-"""NOT NULL, DEFAULT and CHECK of parts of object columns in the definition."""
+"""Tests NOT NULL, DEFAULT and CHECK on sub-columns in a table definition."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def defined(*texts: str) -> TableDefinition:
     return table.definition
 
 
-def test_rules_are_kept_by_path() -> None:
+def test_constraints_are_stored_by_path() -> None:
     table = defined(TABLE)
     assert table.required_parts == ("o['a']", "o['n']['b''']")
     assert table.part_defaults == (PartDefault("o['a']", "1 + 1"), PartDefault("o['c']", "'x'"))
@@ -28,7 +28,7 @@ def test_rules_are_kept_by_path() -> None:
     assert sql == "\"o\"['c'] <> 'no'"
 
 
-def test_show_create_table_makes_the_table_again() -> None:
+def test_show_create_table_recreates_the_constraints() -> None:
     table = defined(TABLE)
     text = create_table_text(table)
     assert '"a" INTEGER DEFAULT 1 + 1 NOT NULL,' in text
@@ -41,7 +41,7 @@ def test_show_create_table_makes_the_table_again() -> None:
     )
 
 
-def test_rules_follow_their_column() -> None:
+def test_constraints_are_renamed_and_dropped_with_their_column() -> None:
     renamed = defined(TABLE, "alter table p rename column o to q")
     assert renamed.required_parts == ("q['a']", "q['n']['b''']")
     assert [part.path for part in renamed.part_defaults] == ["q['a']", "q['c']"]
@@ -61,5 +61,5 @@ def test_rules_follow_their_column() -> None:
         ("alter table p add column q object as (a int default 1)", "UnsupportedFeatureException[Constraints on parts of object columns cannot be added: q['a']]"),
     ],
 )  # fmt: skip
-def test_what_no_part_can_have_is_refused(text: str, error: str) -> None:
+def test_unsupported_subcolumn_constraints_are_refused(text: str, error: str) -> None:
     assert error_of(text, with_tables(TABLE)).startswith(error)

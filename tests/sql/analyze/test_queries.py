@@ -1,4 +1,4 @@
-"""The relation of each kind of query, as text. Rewritten by ``pytest --update-goldens``."""
+"""Compares the relation of each kind of query with a golden file. ``pytest --update-goldens`` rewrites the files."""
 
 from __future__ import annotations
 

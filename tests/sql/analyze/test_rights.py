@@ -1,4 +1,4 @@
-"""Every kind of statement asks for its privileges: it runs with them alone, and not with all others."""
+"""Tests that every kind of statement is allowed with exactly its privileges, and refused without any one of them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ STATE = apply(
     ),
     CreateRole(Role(name=USER, is_user=True)),
 )
-#: Statements with what each needs: permission and object; the superuser alone may run one that needs ``crate``.
+#: The privileges that each statement needs, as permission and object. ``crate`` means that it needs the superuser.
 NEEDS = {
     "SELECT 1": "",
     "SELECT * FROM t": "DQL doc.t",
@@ -72,7 +72,7 @@ NEEDS = {
     "ALTER TYPE e ADD VALUE 'a'": "DDL doc",
     "DROP TYPE e": "DDL doc",
     "SELECT pg_table_size(1)": "",
-    # The session compiles what these stand for: see tests/postgres/test_differences.py.
+    # The session compiles and checks their inner statements: see tests/postgres/test_differences.py.
     "DROP TABLE t, u": "",
     "PREPARE p AS DELETE FROM t": "",
     "EXECUTE p": "",
@@ -127,7 +127,7 @@ NEEDS = {
     "GRANT n TO m": "AL",
     "GRANT DQL ON TABLE t TO n": "AL, DQL doc.t",
 }
-#: Refused for everybody.
+#: Refused for every user.
 NOT_THERE = {statement_tree.CopyOtherNode}
 
 
@@ -176,18 +176,18 @@ def _covers(on: Securable, other: Securable) -> bool:
 
 
 @pytest.mark.parametrize("text", [text for text in NEEDS if " doc." in NEEDS[text]])
-def test_a_privilege_on_the_schema_or_the_cluster_is_as_good(text: str) -> None:
+def test_a_privilege_on_the_schema_or_the_cluster_is_sufficient(text: str) -> None:
     for on in (Securable("doc"), Securable()):
         wider = [Privilege(p.permission, on if p.on.schema else p.on, False, "crate") for p in _needed(NEEDS[text])]
         assert _is_allowed(text, wider)
 
 
-def test_every_kind_of_statement_is_there() -> None:
+def test_every_kind_of_statement_is_covered() -> None:
     kinds = {type(parse(text)[0].tree) for text in NEEDS}
     assert kinds | NOT_THERE == set(typing.get_args(statement_tree.Statement))
 
 
-def test_a_view_is_read_by_the_rights_of_its_owner() -> None:
+def test_a_view_is_read_with_the_privileges_of_its_owner() -> None:
     own = msgspec.structs.replace(VIEW, owner="bob")
     state = apply(msgspec.structs.replace(STATE, views={"doc.v": own}), CreateRole(Role(name="bob", is_user=True)))
     reads = ChangePrivileges(privileges=tuple(_needed("DQL doc.v")), roles=(USER,))
@@ -197,7 +197,7 @@ def test_a_view_is_read_by_the_rights_of_its_owner() -> None:
     analysis("SELECT * FROM v", apply(apply(state, reads), owns), session=SessionView(user=USER))
 
 
-def test_what_is_not_seen_is_not_suggested() -> None:
+def test_a_hidden_relation_is_not_suggested() -> None:
     state = apply(STATE, ChangePrivileges(privileges=tuple(_needed("DQL doc.u")), roles=(USER,)))
     with pytest.raises(RelationUnknown) as raised:
         analysis("SELECT * FROM tt", state, session=SessionView(user=USER))

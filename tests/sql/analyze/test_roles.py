@@ -1,4 +1,4 @@
-"""Statements about users, roles and privileges, and what becomes of them."""
+"""Tests the analysis and the effects of statements on users, roles and privileges."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_options_are_changed_and_removed() -> None:
         ("set session authorization eve", "RoleUnknownException[Role 'eve' does not exist]"),
     ],
 )  # fmt: skip
-def test_what_is_wrong_is_said_at_once(text: str, error: str) -> None:
+def test_the_analyzer_refuses_invalid_statements(text: str, error: str) -> None:
     assert error_of(text) == error
 
 
@@ -102,14 +102,14 @@ def test_what_is_wrong_is_said_at_once(text: str, error: str) -> None:
         ("grant s to r", "Cannot grant role s to r, r is a parent role of s and a cycle will be created"),
     ],
 )
-def test_the_master_refuses(text: str, error: str) -> None:
+def test_the_master_refuses_invalid_commands(text: str, error: str) -> None:
     state = after("create user u", "create role r", "create role s", "grant r to u, s")
     with pytest.raises(CrateError) as raised:
         apply(state, command_of(text, state))
     assert raised.value.message == error
 
 
-def test_a_relation_takes_its_privileges_along() -> None:
+def test_privileges_are_renamed_and_dropped_with_their_relation() -> None:
     state = after("create user u", "grant dql on table t to u", "grant dml on schema doc to u")
     state = apply(state, command_of("alter table t rename to t2", state))
     assert [privilege.on.ident for privilege in state.roles["u"].privileges] == ["doc", "doc.t2"]

@@ -76,7 +76,7 @@ from tests.sql.analyze.helpers import TABLES, analysis, plan_of
         ("analyze", NoOperationPlan(rowcount=1), "ANALYZE"),
     ],
 )
-def test_it_becomes_this_plan(text: str, plan: Plan, tag: str) -> None:
+def test_a_session_statement_becomes_the_expected_plan(text: str, plan: Plan, tag: str) -> None:
     found = analysis(text, TABLES)
     assert isinstance(found.statement, AnalyzedDirect)
     assert found.statement.plan == plan

@@ -1,4 +1,4 @@
-"""Every setting that is taken is read by something, or a warning says that it is not."""
+"""Tests that every accepted setting is read by some code, or gives a warning that it has no effect."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from cratepy.model.setting_readers import CLUSTER_READERS, TABLE_DEFAULTS, TABLE
 from cratepy.sql.analyze.settings import TABLE_SETTINGS
 
 
-def test_every_table_setting_has_a_reader_or_a_default_that_it_is_warned_of() -> None:
+def test_every_table_setting_has_a_reader_or_a_warning() -> None:
     assert TABLE_SETTINGS.keys() == TABLE_READERS.keys() | TABLE_DEFAULTS.keys()
     assert not TABLE_READERS.keys() & TABLE_DEFAULTS.keys()
     assert CLUSTER_READERS.keys() <= CLUSTER_SETTINGS.keys()
 
 
 @pytest.mark.parametrize(("name", "module"), sorted({**CLUSTER_READERS, **TABLE_READERS}.items()))
-def test_the_reader_of_a_setting_knows_its_name(name: str, module: str) -> None:
+def test_the_module_that_reads_a_setting_mentions_its_name(name: str, module: str) -> None:
     assert f'"{name}"' in inspect.getsource(importlib.import_module(module))
 
 
@@ -32,7 +32,7 @@ def test_every_setting_of_a_node_is_read() -> None:
     assert unread == []
 
 
-def test_a_setting_is_warned_of_if_it_changes_nothing() -> None:
+def test_a_setting_without_effect_gives_a_warning() -> None:
     given = {"store.type": "niofs", "codec": "best_compression", "max_ngram_diff": None}
     assert without_effect(given, of_cluster=False) == ('Setting "store.type" has no effect in this version',)
     assert without_effect({"store.type": "fs"}, of_cluster=False) == ()

@@ -1,4 +1,4 @@
-"""Table settings: the values they take, the form they are kept in, and what a block of a table leaves."""
+"""Tests table settings: their valid values, their canonical form, and the operations that table blocks allow."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def altered(text: str, state: ClusterState = TABLES) -> dict[str, SettingValue]:
     ("\"blocks.write\" = 'f'", False),
     ("\"routing.allocation.include.zone\" = 'a'", "a"),
 ])  # fmt: skip
-def test_settings_are_kept_in_one_form(written: str, kept: SettingValue) -> None:
+def test_settings_are_stored_in_canonical_form(written: str, kept: SettingValue) -> None:
     ((_, value),) = altered(f"alter table t set ({written})").items()
     assert value == kept
     assert type(value) is type(kept)
@@ -59,7 +59,7 @@ def test_settings_are_kept_in_one_form(written: str, kept: SettingValue) -> None
     ("\"blocks.write\" = 'maybe'", "Failed to parse value [maybe] as only [true] or [false] are allowed."),
     ("\"store.type\" = 'niofs'", "Can't update non dynamic settings [[store.type]] for open indices"),
 ])  # fmt: skip
-def test_values_that_a_setting_does_not_take_are_refused(written: str, message: str) -> None:
+def test_invalid_setting_values_are_refused(written: str, message: str) -> None:
     told = error_of(f"alter table t set ({written})")
     assert told.startswith("SQLParseException[")
     assert message in told
@@ -86,7 +86,7 @@ STATEMENTS = {
     ("write", {"INSERT", "UPDATE", "DELETE", "DROP"}),
     ("metadata", {"DROP", "ALTER", "ALTER RENAME"}),
 ])  # fmt: skip
-def test_a_block_refuses_some_operations_and_can_be_taken_away(block: str, refused: set[str]) -> None:
+def test_a_table_block_refuses_some_operations_and_can_be_removed(block: str, refused: set[str]) -> None:
     state = _with_setting(f"blocks.{block}")
     for operation, statement in STATEMENTS.items():
         if operation in refused:
@@ -104,14 +104,14 @@ def test_a_block_refuses_some_operations_and_can_be_taken_away(block: str, refus
     "alter table t set (\"routing.allocation.exclude._name\" = 'a')",
     "with gone as (delete from t returning id) select count(*) from gone",
 ])  # fmt: skip
-def test_what_frees_space_is_allowed_on_a_full_disk(statement):
+def test_statements_that_free_space_are_allowed_on_a_full_disk(statement):
     analysis(statement, _with_setting("blocks.read_only_allow_delete"))
     assert f"{'ALTER' if 'alter' in statement else 'DELETE'} operations" in error_of(
         statement, _with_setting("blocks.read_only")
     )
 
 
-def test_a_table_that_is_not_to_be_read_is_read_nowhere() -> None:
+def test_a_read_block_applies_to_subqueries_and_insert_sources() -> None:
     state = _with_setting("blocks.read")
     for statement in ("insert into t (id) select id from t", "select 1 where exists (select 1 from t)"):
         assert "READ operations" in error_of(statement, state)

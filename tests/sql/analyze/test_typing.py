@@ -1,4 +1,4 @@
-"""Literals that cannot be what is wanted of them, in CrateDB's words."""
+"""Tests type resolution and implicit casts, and CrateDB's error messages for literals that cannot be cast."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ def test_a_float_has_the_width_that_its_bits_need(bits: int, kind: str) -> None:
 
 
 @pytest.mark.parametrize("written", ["float(0)", "float(54)", "float(1, 2)", "double(5)", "int(4)"])
-def test_other_numbers_of_bits_are_refused(written: str) -> None:
+def test_invalid_type_parameters_are_refused(written: str) -> None:
     assert error_of(f"create table y (a {written})", STATE).startswith("SQLParseException[")
 
 
-def test_a_table_cannot_have_a_column_of_no_known_type() -> None:
+def test_a_table_cannot_have_a_column_of_undefined_type() -> None:
     ignoring = with_tables("create table loose (id int, o object(ignored))")
     assert error_of("create table y as select o['k'] as k from loose", ignoring).startswith(
         "UnsupportedFeatureException[Type `UNDEFINED` does not support storage"
@@ -59,13 +59,15 @@ def test_a_table_cannot_have_a_column_of_no_known_type() -> None:
         ("[1.5, 2.5]::geo_point > 'POINT (1 2)'", " with (geo_point, text). Valid types: (byte, byte)"),
     ],
 )
-def test_what_has_no_common_type_is_refused_as_a_whole(expression: str, words: str) -> None:
+def test_operands_without_a_common_type_give_an_error_that_names_the_whole_expression(
+    expression: str, words: str
+) -> None:
     refusal = error_of(f"select {expression} from x", STATE)
     assert refusal.startswith("UnsupportedFunctionException[Invalid arguments in: ")
     assert words in refusal
 
 
-def test_an_object_literal_has_each_key_once() -> None:
+def test_an_object_literal_cannot_have_duplicate_keys() -> None:
     assert error_of("select {b = 1, a = 2, b = 3}", STATE) == (
         "SQLParseException[Object literal cannot contain duplicate keys (`b`)]"
     )
@@ -89,7 +91,7 @@ def test_the_fields_of_an_interval_go_from_large_to_small(fields: str) -> None:
         ("o || null", "object"),
     ],
 )
-def test_null_is_joined_to_text_as_text_and_to_other_values_as_an_array(expression: str, kind: str) -> None:
+def test_null_concatenates_with_text_as_text_and_with_other_values_as_an_array(expression: str, kind: str) -> None:
     statement = analysis(f"select {expression} from x", STATE).statement
     assert isinstance(statement, AnalyzedQuery)
     assert [column.type.name for column in statement.columns] == [kind]
@@ -97,7 +99,7 @@ def test_null_is_joined_to_text_as_text_and_to_other_values_as_an_array(expressi
 
 @pytest.mark.parametrize("array", ["null", "[]", "[null]"])
 @pytest.mark.parametrize("call", ["array_length({}, 1)", "array_lower({}, 1)", "array_to_string({}, '-')"])
-def test_an_array_of_no_known_elements_is_refused(call: str, array: str) -> None:
+def test_an_array_with_an_undefined_element_type_is_refused(call: str, array: str) -> None:
     name = call.partition("(")[0]
     assert error_of(f"select {call.format(array)}", STATE) == (
         f"SQLParseException[The inner type of the array argument `{name}` function cannot be undefined]"
@@ -111,7 +113,7 @@ def test_an_array_of_no_known_elements_is_refused(call: str, array: str) -> None
     "expression",
     ["case id when 1 then k else 'x' end", "[k, 5]", "k in (1, 2)", "k in ('a', 'b')", "not k", "k < 'x'", "'x' >= k"],
 )
-def test_an_undeclared_key_from_a_subquery_is_no_stranger_anywhere(expression: str) -> None:
+def test_an_undeclared_key_from_a_subquery_is_compatible_with_every_type(expression: str) -> None:
     loose = with_tables("create table loose (id int, o object(ignored))")
     statement = analysis(f"select {expression} from (select id, o['k'] as k from loose) s", loose).statement
     assert isinstance(statement, AnalyzedQuery)

@@ -37,7 +37,7 @@ def test_a_view_is_not_replaced_by_a_query_that_reads_it(query: str) -> None:
 @pytest.mark.parametrize(
     "query", ["WITH v AS (SELECT 1 AS a) SELECT a FROM v", "SELECT one.a FROM v one JOIN v other ON one.a = other.a"]
 )
-def test_a_name_that_is_only_repeated_is_no_cycle(query: str) -> None:
+def test_a_repeated_name_is_not_a_cycle(query: str) -> None:
     name = "v" if query.startswith("WITH") else "w"
     assert names_of("SELECT * FROM x", with_tables(f"CREATE OR REPLACE VIEW {name} AS {query}", state=VIEWS)) == ["a"]
 

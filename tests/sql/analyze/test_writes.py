@@ -1,4 +1,4 @@
-"""INSERT, UPDATE, DELETE, COPY FROM: values in the types of their columns, rows found by version."""
+"""Tests the analysis of INSERT, UPDATE, DELETE and COPY FROM: casts of values, and the query that finds rows."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_default_stands_for_the_columns_default() -> None:
     ]
 
 
-def test_columns_that_are_not_named_bring_defaults_generated_columns_and_checks() -> None:
+def test_omitted_columns_get_their_defaults_generated_values_and_checks() -> None:
     plan = insert("insert into w (id, n) values (1, 2)").plan
     assert [(item.name, shown(item.expression)) for item in plan.defaults] == [("a", "'dflt':text")]
     assert [(item.name, shown(item.expression)) for item in plan.generated] == [("g", "op_*(n, 2:bigint)")]
@@ -115,11 +115,11 @@ def test_many_literal_rows_are_checked_like_few() -> None:
         ("delete from w where _seq_no = 1", '"_seq_no" and "_primary_term" columns can only be used together in the WHERE clause with equals comparisons and if there are also equals comparisons on primary key columns'),
     ],
 )  # fmt: skip
-def test_wrong_writes_are_refused_with_these_words(text: str, error: str) -> None:
+def test_invalid_writes_give_the_expected_errors(text: str, error: str) -> None:
     assert error_of(text, STATE).split("[", 1)[1].removesuffix("]") == error
 
 
-def test_excluded_is_minus_the_oid_and_the_stored_value_the_oid() -> None:
+def test_an_excluded_column_has_the_negated_oid_as_its_id() -> None:
     plan = insert("insert into w (id, n) values (1, 2) on conflict (id) do update set n = n + excluded.n").plan
     assert plan.conflict is not None
     (assignment,) = plan.conflict.assignments
@@ -155,7 +155,7 @@ def test_update_finds_version_columns_and_what_it_reads() -> None:
     assert not found.expects_version
 
 
-def test_a_subquery_in_set_is_one_more_column_of_what_is_found() -> None:
+def test_a_subquery_in_set_is_an_extra_column_of_the_find_query() -> None:
     found = analysis("update w set n = (select max(id) from t)", STATE).statement
     assert isinstance(found, AnalyzedUpdate)
     last = found.find.columns[-1]
@@ -163,7 +163,7 @@ def test_a_subquery_in_set_is_one_more_column_of_what_is_found() -> None:
     assert shown(found.assignments[0].expression) == f"cast({last.name}, bigint)"
 
 
-def test_a_pinned_version_is_expected() -> None:
+def test_a_version_condition_sets_expects_version() -> None:
     found = analysis("update w set a = 'x' where id = 1 and _seq_no = 3 and _primary_term = 1", STATE).statement
     assert isinstance(found, AnalyzedUpdate)
     assert found.expects_version
