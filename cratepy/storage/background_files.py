@@ -1,10 +1,10 @@
-"""What the operating system does for files while we go on: freeing removed ones, beginning to write new ones.
+"""Closes file descriptors and starts write-back on a background thread.
 
-In: open descriptors. Out: nothing; a thread works them off in order. A module of its own because nothing may depend on when, or
-whether, an errand was run: names are removed at once by whoever removes them, and only ``sync`` makes anything durable.
+The thread handles requests in order. Nothing may depend on when, or whether, a request is handled: callers unlink names
+themselves, and only ``sync`` makes data durable.
 
-Freeing takes as long as the file is big (0.1 s per 100 MB of cached pages), whoever closes the last descriptor of a removed file;
-a flush or a merge would do it with the shard's maintenance lock held.
+Closing the last descriptor of an unlinked file takes time in proportion to its size (0.1 s per 100 MB of cached pages).
+Without this thread, a flush or merge would spend that time while holding the shard's maintenance lock.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from typing import Any, Final
 
 from cratepy import limits
 
-#: ``sync_file_range``: begin to write what is dirty and not being written yet, wait for nothing.
+#: The ``sync_file_range`` flag that starts write-back of dirty pages without waiting for it.
 _BEGIN_WRITING: Final = 2
 
 
 class BackgroundFiles:
-    """Safe on all threads; the thread starts with the first errand."""
+    """A queue of descriptors to close in the background. Thread-safe; the thread starts with the first request."""
 
     def __init__(self) -> None:
         self._waiting: queue.Queue[tuple[int, bool]] = queue.Queue(limits.FILE_ERRANDS_MAX)
@@ -30,11 +30,14 @@ class BackgroundFiles:
         self._thread: threading.Thread | None = None
 
     def close(self, descriptor: int) -> None:
-        """Close it, soon; at once if too many wait."""
+        """Close the descriptor in the background, or immediately if the queue is full."""
         self._put(descriptor, is_written=False)
 
     def write_and_close(self, descriptor: int) -> None:
-        """Ask the system to begin writing the file's dirty pages, then close it. An error shows in the next ``sync``."""
+        """Start write-back of the file's dirty pages in the background, then close it.
+
+        Errors surface in the next ``sync``.
+        """
         self._put(descriptor, is_written=True)
 
     def _put(self, descriptor: int, *, is_written: bool) -> None:
@@ -58,9 +61,9 @@ class BackgroundFiles:
             self._waiting.task_done()
 
     def wait(self) -> None:
-        """Until all that was asked before the call is done."""
+        """Wait until all queued requests have been handled."""
         self._waiting.join()
 
 
-#: One for the process, as there is one disk cache.
+#: The process-wide instance. One is enough, because there is only one page cache.
 file_work: Final = BackgroundFiles()

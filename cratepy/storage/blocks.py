@@ -1,7 +1,8 @@
-"""A block of rows that can be read cell by cell: a record batch at rest and its cell readers.
+"""Defines the system columns, the storage layout of a table, and blocks of rows that can be read cell by cell.
 
-In: a batch (of a segment or of the write buffer) with the system columns as ``_id``, ``_seq_no`` … beside ``c<oid>``.
-Out: SQL values of one row. A module of its own because the write buffer and segments answer ``get`` with it alike.
+A block wraps a record batch in storage representation. Columns are identified by their *source*, which is their
+physical name: ``c<oid>`` for table columns, and ``_id``, ``_seq_no`` and so on for system columns. The write buffer and
+segments both use blocks to answer ``get``.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ SEQ_NO: Final = "_seq_no"
 PRIMARY_TERM: Final = "_primary_term"
 VERSION: Final = "_version"
 
-#: Table setting ``codec``.
+#: Values of the table setting ``codec``.
 DEFAULT_CODEC: Final = "default"
 BEST_COMPRESSION: Final = "best_compression"
 
-#: The columns every stored row has, in the order of the file.
+#: The system columns of every stored row, in file order.
 SYSTEM_TYPES: Final[dict[str, DataType]] = {ID: TEXT, SEQ_NO: BIGINT, PRIMARY_TERM: BIGINT, VERSION: BIGINT}
 SYSTEM_FIELDS: Final = (
     pa.field(ID, pa.string()),
@@ -43,7 +44,7 @@ def _read_null(row: int) -> None:
 
 
 def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
-    """Return the sources of the columns and leaves whose guessed type is double precision, or an array of it."""
+    """Return the sources of the columns and sub-columns whose inferred type is double precision, or an array of it."""
     found = set()
     for column in definition.columns:
         if column.is_guessed and innermost(column.type) == DOUBLE:
@@ -55,7 +56,7 @@ def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
 
 
 class Layout:
-    """The columns of a table as storage sees them: what each source is; a new one per definition."""
+    """The storage view of one table definition: the physical name (source) and SQL type of every column."""
 
     __slots__ = (
         "columns",
@@ -71,40 +72,41 @@ class Layout:
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
         self.is_sealed = definition.is_sealed
-        #: Table setting ``translog.durability``: REQUEST (default) shows and acknowledges what is on the disk, ASYNC does not wait.
+        #: True if ``translog.durability`` is REQUEST (the default), so writes are acknowledged and visible only once
+        #: they are on disk. ASYNC does not wait.
         self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"
-        #: The leaves of object columns, by source.
+        #: The sub-columns of object columns, by source.
         self.leaves: Mapping[str, Subcolumn] = {
             leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)
         }
-        #: Source → SQL type, table columns and system columns.
+        #: The SQL type of every table column, sub-column and system column, by source.
         self.types: Mapping[str, DataType] = {
             **{f"c{column.oid}": column.type for column in definition.columns},
             **{source: leaf.type for source, leaf in self.leaves.items()},
             **SYSTEM_TYPES,
         }
-        #: The columns and leaves of double precision whose older rows may have been stored as integers.
+        #: The double precision columns and sub-columns whose older rows may have been stored as integers.
         self.guessed_doubles = _find_guessed_doubles(definition)
-        #: Sources that may get an index of their values.
+        #: The sources for which a column index may be built.
         self.indexed = frozenset(
             source
             for column in definition.columns
             if column.index != "off"
             for source in (f"c{column.oid}", *(leaf.source for leaf in subcolumns_of(column)))
         )
-        #: (name, source) of the table's columns, in their order.
+        #: The (name, source) of each table column, in table order.
         self.columns: tuple[tuple[str, str], ...] = tuple((c.name, f"c{c.oid}") for c in definition.columns)
 
     @property
     def is_compacted(self) -> bool:
-        """Whether it is read-only, and is to be in as few and as small segments as it can then."""
+        """Return True if the table is read-only and configured to be compacted into few, highly compressed segments."""
         settings = self.definition.settings
         is_read_only = settings.get("blocks.write") is True or settings.get("blocks.read_only") is True
         return is_read_only and settings.get("merge.compact_read_only") is True
 
     @property
     def codec(self) -> str:
-        """``default`` or ``best_compression``: how segments written from now on are stored."""
+        """Return the codec for new segments: ``default`` or ``best_compression``."""
         if self.is_compacted:
             return BEST_COMPRESSION
         value = self.definition.settings.get("codec", DEFAULT_CODEC)
@@ -113,23 +115,28 @@ class Layout:
 
     @property
     def key_source(self) -> str | None:
-        """The column whose text ``_id`` is: the primary key if it is one column."""
+        """Return the source of the primary key column if the key has exactly one column.
+
+        ``_id`` is then its value as a string.
+        """
         key = self.definition.primary_key
         column = self.definition.column(key[0]) if len(key) == 1 else None
         return None if column is None else f"c{column.oid}"
 
     def type_of(self, source: str) -> DataType:
+        """Return the SQL type of a source. Raise StaleRouting if this node does not know the column yet."""
         found = self.types.get(source)
         if found is None:
             # The caller planned with a newer definition than this node has applied.
-            raise StaleRouting(f"{self.definition.name} has no column {source} here")
+            raise StaleRouting(f"table {self.definition.name} has no column {source} on this node")
         return found
 
     def stored_schema(self, schemas: Iterable[pa.Schema]) -> pa.Schema:
-        """The schema of a segment of batches with these: every column one of them has, then the system columns.
+        """Return the schema for a segment built from batches with these schemas: the union of their columns, then the
+        system columns.
 
-        Table columns come in the definition's order and types; columns dropped since stay until nobody has them. Leaves
-        are left out: see ``storage.stored_subcolumns``.
+        Table columns have the order and types of the definition. Dropped columns remain as long as any input has them.
+        Sub-columns are left out; see ``storage.stored_subcolumns``.
         """
         fields: dict[str, pa.Field] = {}
         for schema in schemas:
@@ -146,17 +153,18 @@ class Layout:
 
 
 class Block:
-    """Rows of one batch. ``reader`` is safe on several threads: the worst is a reader made twice."""
+    """A record batch with cached cell readers. ``reader`` is thread-safe: at worst, a reader is created twice."""
 
     __slots__ = ("batch", "readers")
 
     def __init__(self, batch: pa.RecordBatch) -> None:
         self.batch = batch
-        #: Readers made so far, by source. They may be bigger than a one-row block, but of those few stay: see ``buffer``.
+        #: The readers created so far, by source. They can be larger than a one-row block, but the write buffer keeps
+        #: few such blocks.
         self.readers: dict[str, CellReader] = {}
 
     def column(self, source: str) -> pa.Array | None:
-        """The array at rest, or None: the column was added later, all its values are NULL."""
+        """Return a column in storage representation, or None if it was added later and so is all NULL in this block."""
         index = self.batch.schema.get_field_index(source)
         return self.batch.column(index) if index >= 0 else None
 
@@ -170,6 +178,7 @@ class Block:
         return rows
 
     def reader(self, source: str, data_type: DataType) -> CellReader:
+        """Return a cached function that maps a row position to the column's SQL value."""
         reader = self.readers.get(source)
         if reader is None:
             array = self.column(source)
@@ -178,18 +187,18 @@ class Block:
         return reader
 
     def document(self, row: int, layout: Layout) -> dict[str, Any]:
-        """The row as an object of its columns that are not NULL, as ``_doc`` shows it."""
+        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
         values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
         return {name: value for name, value in values if value is not None}
 
 
 def raw_text(document: dict[str, Any]) -> str:
-    """``_raw``: the document as JSON text."""
+    """Serialize a document to JSON, which is the value of ``_raw``."""
     return msgspec.json.encode(document).decode()
 
 
 def conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """The batch in ``schema``; columns it lacks are NULL."""
+    """Cast a batch to ``schema``, filling missing columns with NULL."""
     if batch.schema.equals(schema):
         return batch
     arrays = []

@@ -1,14 +1,15 @@
-"""The write buffer: rows that are in the translog and not in a segment yet.
+"""Holds the rows that are in the translog but not yet in a segment.
 
-In: decided batches. Out: rows by id at once (``get`` is real time), all live rows in order for the next segment. It also
-keeps what its writes did to older rows: those rows die for *searches* only when this buffer becomes a segment.
+Buffered rows can be read by id immediately (``get`` is real-time). The buffer also records which older rows its writes
+replaced or deleted; searches see those deletes only when the buffer becomes a segment.
 
-One thread writes (the shard's write lock), any thread reads: a row is complete before its id points to it. Row numbers
-count from 0 in the buffer and never change; small batches are gathered into bigger ones behind them, so that neither a
-refresh nor memory suffers from ten thousand one-row batches. Plain rows stay tuples until they become a segment.
+One thread writes, under the shard's write lock, and any thread may read, so a row must be complete before its id points
+to it. Row numbers start at 0 and never change. Small batches are merged into larger chunks so that thousands of one-row
+batches slow down neither a refresh nor waste memory. Tuple rows stay tuples until they become a segment.
 
-Ids. Rows of small batches, and deletes, are in a dict by id; rows of big batches (:class:`~cratepy.storage.ids.IdArray`) in
-a table by hash. The dict is newer wherever both know an id; in the table a row counts unless it is dead.
+Deletes and the rows of small batches are indexed in a dict by id. The rows of large batches
+(:class:`~cratepy.storage.ids.IdArray`) are indexed in a hash table, where a row is valid unless it is marked dead. If
+both have an id, the dict entry is newer.
 """
 
 from __future__ import annotations
@@ -39,17 +40,18 @@ from cratepy.storage.ids import IdArray
 from cratepy.storage.plain_rows import VALUE_BYTES, PlainBlock, PlainRow
 from cratepy.storage.row_versions import RowVersions, array_of
 
-#: Instead of a row, in arrays: the buffer does not know the id.
+#: The row number that stands for an id that the buffer does not know.
 UNKNOWN: Final = -1
-#: Instead of a row: this minus the sequence number of its delete. Whatever segments say, it is gone.
+#: A deleted id maps to this value minus the seq_no of the delete. It overrides any row in the segments.
 _TOMBSTONES: Final = -2
 
-#: This many chunks of one level are joined into one of the next: 60 µs for chunks of one row.
+#: The number of chunks of one size class that are merged into one of the next. Takes 60 µs for one-row chunks.
 _JOINED_CHUNKS: Final = 32
 _NEVER_JOINED: Final = 2
-#: Estimated bytes of an id in the dict, the list and the arrays; of a batch; and of each of its columns.
+#: Estimated memory per row (its id in the dict, the list and the arrays). Per-batch and per-column estimates follow
+#: below.
 _ROW_BYTES: Final = 250
-#: The same in an array and the table of hashes; the bytes of the id are in the payload.
+#: Estimated memory per row of a large batch, in the arrays and the hash table. The id itself counts as payload.
 _ARRAY_ROW_BYTES: Final = 24 + 8 + INDEXED_ROW_BYTES
 _BATCH_BYTES: Final = 600
 _COLUMN_BYTES: Final = 350
@@ -57,7 +59,10 @@ _COLUMN_BYTES: Final = 350
 
 @dataclass(frozen=True, slots=True)
 class _Chunks:
-    """The rows in order; replaced as a whole when some are joined. ``starts`` is appended to last: readers go by it."""
+    """The buffered rows in order, as parallel lists with one entry per chunk.
+
+    The whole object is replaced when chunks are merged. ``starts`` is appended to last, because readers rely on it.
+    """
 
     starts: list[int]
     blocks: list[Block | PlainBlock]
@@ -66,7 +71,10 @@ class _Chunks:
 
 
 class WriteBuffer:
-    """See the module. ``rows_by_id`` holds live rows of small batches, and tombstones."""
+    """The in-memory rows and deletes of a shard copy since its last refresh.
+
+    ``rows_by_id`` holds the live rows of small batches, and the tombstones.
+    """
 
     __slots__ = (
         "_chunks",
@@ -84,24 +92,25 @@ class WriteBuffer:
     def __init__(self) -> None:
         self.rows_by_id: dict[str, int] = {}
         self._index = IdIndex()
-        #: First row and ids of batches that are not in the index yet; see ``add``.
+        #: The first row number and the ids of each batch that is not indexed yet; see ``add``.
         self._unindexed: list[tuple[int, IdArray]] = []
-        #: Rows, dead ones included.
+        #: The number of rows, including dead ones.
         self.row_count = 0
         #: Rows of this buffer that were replaced or deleted.
         self.dead: set[int] = set()
-        #: Rows of the buffer before this one (being written to a segment) that died since.
+        #: Rows of the frozen buffer (the one being written to a segment) that were replaced or deleted since it was
+        #: frozen.
         self.frozen_deletes: list[int] = []
-        #: Segment number → its rows that died since the last refresh.
+        #: The rows that were replaced or deleted since the last refresh, by segment number.
         self.segment_deletes: dict[int, list[int]] = {}
         self.buffered_bytes = 0
-        #: The last operation in it; set when it is frozen.
+        #: The seq_no of the last operation in the buffer; set when it is frozen.
         self.last_seq_no = -1
         self._chunks = _Chunks([], [], [], [])
 
     @property
     def is_empty(self) -> bool:
-        """Whether a refresh would change nothing."""
+        """Return True if the buffer has no rows and no deletes, so a refresh would change nothing."""
         return not self.row_count and not self.segment_deletes and not self.frozen_deletes
 
     def add(
@@ -115,16 +124,17 @@ class WriteBuffer:
         payload_bytes: int,
         is_looked_up: bool = True,
     ) -> None:
-        """Append rows. The caller marks dead what they replace, afterwards; a repeated id: the last one counts.
+        """Append rows. If an id repeats, the last row wins. The caller marks the replaced rows dead afterwards.
 
-        ``versions``: a single number stands for all of them. With ``is_looked_up`` False rows may be left out of the index
-        until :meth:`complete`: replay of a log of inserts looks nothing up, and indexing was a third of its time.
+        A single number in ``versions`` applies to all rows. If ``is_looked_up`` is False, indexing may be deferred
+        until :meth:`index_pending_rows`. Replaying a log of inserts needs no lookups, and indexing took a third of its
+        time.
         """
         if isinstance(rows, PlainRow):
             version = versions if isinstance(versions, int) else versions[0]
             self.add_row(ids[0], rows, (first_seq_no, primary_term, version), payload_bytes)
             return
-        # A row must be in its block before its id is known.
+        # Store the rows before their ids become visible to readers.
         count, first = len(ids), self.row_count
         self.row_count += count
         chunks = self._chunks
@@ -150,19 +160,19 @@ class WriteBuffer:
         self._join_chunks()
 
     def complete(self) -> None:
-        """Index what was added without; for the writer, before anybody looks an id up."""
+        """Index the rows that were added without indexing. The writer must call this before any lookup by id."""
         for first, ids in self._unindexed:
             self._index.add(first, ids.hashes)
         self._unindexed.clear()
 
     def add_row(self, id: str, row: PlainRow, head: tuple[int, int, int], payload_bytes: int) -> None:
-        """:meth:`add` of one plain row; ``head``: sequence number, primary term, version."""
+        """Append one tuple row. ``version_info`` is its (seq_no, primary_term, version)."""
         number = self.row_count
         self.row_count = number + 1
         chunks = self._chunks
         last = chunks.blocks[-1] if chunks.blocks else None
         values = row.values
-        # A row must be in its block before its id is known.
+        # Store the row before its id becomes visible to readers.
         if type(last) is PlainBlock and last.schema is row.schema:
             last.rows.append(values)
             chunks.ids[-1].append(id)  # type: ignore[union-attr]  # of a PlainBlock they are a list
@@ -177,10 +187,12 @@ class WriteBuffer:
         self.rows_by_id[id] = number
         self.buffered_bytes += payload_bytes + _ROW_BYTES + len(values) * VALUE_BYTES
 
-    # --- by id -------------------------------------------------------------------------------------------------------
+    # --- lookup by id ---
 
     def find(self, id: str) -> int | None:
-        """The live row of an id, something negative if it was deleted, or None: not known here."""
+        """Return the live row number of an id, a negative number if the id was deleted, or None if the buffer does not
+        know it.
+        """
         row = self.rows_by_id.get(id)
         if row is not None or not self._index.row_count:
             return row
@@ -192,20 +204,20 @@ class WriteBuffer:
             row = self.rows_by_id.get(id)
             if row is not None or newest == seen:
                 return row
-            # A writer adds the newer row before it marks the older one dead, so if there is one it is in sight now.
+            # A writer adds the new row before marking the old one dead, so any newer row is visible by now.
             seen = newest
 
     @property
     def has_index(self) -> bool:
-        """Whether rows are known by the hashes of their ids, too."""
+        """Return True if any rows are in the hash table, which indexes large batches."""
         return self._index.row_count > 0
 
     def has_hash_of(self, hashes: np.ndarray) -> bool:
-        """Whether a row of the index has one of the hashes."""
+        """Return True if the hash table has a row with any of these id hashes."""
         return len(self._index.find_many(hashes)[0]) > 0
 
     def find_many(self, ids: IdArray) -> np.ndarray:
-        """Per id its live row, UNKNOWN, or something else that is negative if it was deleted (int64)."""
+        """Return, for each id, its live row number, UNKNOWN, or another negative number if it was deleted (int64)."""
         found: np.ndarray = np.full(len(ids), UNKNOWN, dtype=np.int64)
         if self._index.row_count:
             places, rows = self._index.find_many(ids.hashes)
@@ -218,7 +230,10 @@ class WriteBuffer:
         return found
 
     def _put_indexed(self, found: np.ndarray, ids: IdArray, places: np.ndarray, rows: np.ndarray) -> None:
-        """Into ``found`` the rows that have the id itself and are alive; ``rows`` have the hash of the id at ``places``."""
+        """Verify hash matches against the actual ids and store the live row numbers in ``found``.
+
+        Each of ``rows`` has the same hash as the id at the corresponding entry of ``positions``.
+        """
         chunks = self._chunks
         chunk_of = np.searchsorted(np.array(chunks.starts, dtype=np.int64), rows, side="right") - 1
         for chunk in np.unique(chunk_of).tolist():
@@ -231,7 +246,7 @@ class WriteBuffer:
                 if has_id and row not in dead:
                     found[place] = row
                 else:
-                    # Replaced or deleted, perhaps just now; or another id has the same hash.
+                    # The row was replaced or deleted, possibly just now, or this is a hash collision.
                     other = self.find(ids[place])
                     found[place] = UNKNOWN if other is None else other
 
@@ -241,27 +256,30 @@ class WriteBuffer:
         return chunks.ids[at][row - chunks.starts[at]]
 
     def head(self, row: int) -> tuple[int, int, int]:
-        """(seq_no, primary_term, version) of a row."""
+        """Return the (seq_no, primary_term, version) of a row."""
         chunks = self._chunks
         at = bisect.bisect_right(chunks.starts, row) - 1
         heads, place = chunks.heads[at], row - chunks.starts[at]
         return int(heads.seq_nos[place]), int(heads.primary_terms[place]), int(heads.versions[place])
 
     def delete(self, id: str, seq_no: int) -> None:
-        """Hide an id: the row it had is marked dead by the caller, afterwards."""
+        """Record a tombstone for an id. The caller marks its previous row dead afterwards."""
         if id not in self.rows_by_id:
             self.buffered_bytes += _ROW_BYTES
         self.rows_by_id[id] = _TOMBSTONES - seq_no
 
     def change_of(self, id: str) -> int | None:
-        """The sequence number of the last operation on an id, or None: not known here."""
+        """Return the seq_no of the last operation on an id, or None if the buffer does not know the id."""
         row = self.find(id)
         if row is None:
             return None
         return self.head(row)[0] if row >= 0 else _TOMBSTONES - row
 
     def _join_chunks(self) -> None:
-        """Join the last ``_JOINED_CHUNKS`` chunks if they are of one size class: each row is copied twice at most."""
+        """Merge the last ``_JOINED_CHUNKS`` chunks if they have the same size class and schema.
+
+        No row is copied more than twice.
+        """
         chunks = self._chunks
         while len(chunks.blocks) >= _JOINED_CHUNKS:
             size_class = _size_class(chunks.blocks[-1])
@@ -274,7 +292,7 @@ class WriteBuffer:
             self.buffered_bytes -= (_JOINED_CHUNKS - 1) * (_BATCH_BYTES + len(schema) * _COLUMN_BYTES)
             ids = _joined_ids(chunks.ids[-_JOINED_CHUNKS:])
             joined = Block(pa.concat_batches([block.batch for block in last]))
-            # New lists: a reader that holds the old ones goes on with them.
+            # Build new lists, so that concurrent readers can keep using the old ones.
             chunks = self._chunks = _Chunks(
                 chunks.starts[: -_JOINED_CHUNKS + 1],
                 [*chunks.blocks[:-_JOINED_CHUNKS], joined],
@@ -283,13 +301,13 @@ class WriteBuffer:
             )
 
     def locate(self, row: int) -> tuple[Block | PlainBlock, int]:
-        """The block of a row and the row's place in it."""
+        """Return the block that holds a row, and the row's position in that block."""
         chunks = self._chunks
         index = bisect.bisect_right(chunks.starts, row) - 1
         return chunks.blocks[index], row - chunks.starts[index]
 
     def versions_of(self, rows: np.ndarray) -> np.ndarray:
-        """The versions of rows (int64); the caller holds the writers' lock."""
+        """Return the versions of the given rows (int64). The caller holds the write lock."""
         chunks = self._chunks
         chunk_of = np.searchsorted(np.array(chunks.starts, dtype=np.int64), rows, side="right") - 1
         versions: np.ndarray = np.empty(len(rows), dtype=np.int64)
@@ -299,6 +317,7 @@ class WriteBuffer:
         return versions
 
     def system_value(self, row: int, source: str) -> Any:
+        """Return the value of a system column (``_id``, ``_seq_no``, ``_version`` or ``_primary_term``) for a row."""
         if source == ID:
             return self.id_of(row)
         if source == SEQ_NO:
@@ -309,7 +328,7 @@ class WriteBuffer:
         return self.head(row)[1]
 
     def live_rows(self) -> np.ndarray:
-        """Row numbers that are not dead, ascending (int64)."""
+        """Return the numbers of the live rows in ascending order (int64)."""
         if not self.dead:
             return np.arange(self.row_count, dtype=np.int64)
         alive: np.ndarray = np.ones(self.row_count, dtype=bool)
@@ -317,7 +336,10 @@ class WriteBuffer:
         return np.flatnonzero(alive)
 
     def table(self, live: np.ndarray, schema: pa.Schema) -> pa.Table:
-        """The rows ``live`` in ``schema`` (table columns, then system columns); a column a chunk lacks is NULL there."""
+        """Return the rows ``live`` as a table with ``schema`` (table columns, then system columns).
+
+        Missing columns are NULL.
+        """
         columns = pa.schema([schema.field(i) for i in range(len(schema) - len(SYSTEM_FIELDS))])
         rows = pa.Table.from_batches([conformed(block.batch, columns) for block in self._chunks.blocks], columns)
         heads = RowVersions.joined(self._chunks.heads)
@@ -331,7 +353,7 @@ class WriteBuffer:
         return table if len(live) == self.row_count else table.take(pa.array(live))
 
     def hashes(self) -> np.ndarray:
-        """The hash of each row's id."""
+        """Return the id hash of every row."""
         parts = [ids.hashes if isinstance(ids, IdArray) else hash_ids(ids) for ids in self._chunks.ids]
         return np.concatenate(parts)
 
@@ -340,7 +362,7 @@ class WriteBuffer:
         return [block.batch for block in self._chunks.blocks if block.row_count]
 
     def schemas(self) -> list[pa.Schema]:
-        """The different schemas of the chunks."""
+        """Return the schemas of the chunks, without consecutive duplicates."""
         found: list[pa.Schema] = []
         for block in self._chunks.blocks:
             if not any(block.schema.equals(schema) for schema in found[-1:]):
@@ -358,6 +380,7 @@ def _joined_ids(parts: Sequence[list[str] | IdArray]) -> list[str] | IdArray:
 
 
 def _size_class(block: Block | PlainBlock) -> int:
+    """Return 0, 1 or ``_NEVER_JOINED`` according to the block's row count. Only chunks of one class are merged."""
     rows = block.row_count
     if rows < _JOINED_CHUNKS:
         return 0

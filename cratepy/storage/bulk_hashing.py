@@ -1,8 +1,8 @@
-"""xxh3-64 of many short texts at once: ids of a batch as an Arrow array in, their hashes out, 15 to 40 ns each.
+"""Computes xxh3-64 for an Arrow array of short strings with numpy, at 15 to 40 ns per string.
 
-The same values as :func:`xxhash.xxh3_64_intdigest` of each text's UTF-8 bytes, without a Python string and a call per id:
-that was a quarter of a bulk insert. A module of its own because it is arithmetic that nothing else needs to know. Texts above
-``_VECTOR_BYTES_MAX`` are hashed one by one. Source: xxHash 0.8 ``xxh3.h``, seed 0 and the default secret.
+The results equal :func:`xxhash.xxh3_64_intdigest` of each string's UTF-8 bytes. Creating a Python string and making a
+call per id took a quarter of a bulk insert. Strings longer than ``_VECTOR_BYTES_MAX`` are hashed one by one. Source:
+xxHash 0.8 ``xxh3.h``, with seed 0 and the default secret.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pyarrow as pa
 import xxhash
 
 _VECTOR_BYTES_MAX: Final = 128
-#: So many at once: the dozen arrays on the way to a hash stay in the processor's cache.
+#: The number of strings hashed at a time, chosen so that the dozen intermediate arrays stay in the CPU cache.
 _SLICE_ROWS: Final = 8_192
 
 # fmt: off
@@ -27,6 +27,7 @@ _SECRET: Final = bytes.fromhex(
 
 
 def _secret(at: int) -> np.uint64:
+    """Return the 64-bit word of the xxh3 secret at a byte offset."""
     return np.uint64(int.from_bytes(_SECRET[at : at + 8], "little"))
 
 
@@ -43,7 +44,7 @@ _LOW_HALF: Final = np.uint64(0xFFFFFFFF)
 
 
 def hash_array(ids: pa.StringArray) -> np.ndarray:
-    """uint64 per text; no NULLs."""
+    """Return the xxh3-64 hash of each string (uint64). The array must not contain NULLs."""
     assert ids.null_count == 0
     if 0 < len(ids) <= _SLICE_ROWS:
         return _hash_slice(ids)
@@ -77,7 +78,9 @@ def hash_texts(ids: Sequence[str]) -> np.ndarray:
 
 
 class _Apart:
-    """Texts of any lengths anywhere in ``data``, whose bytes are read as numbers at a distance from starts or ends."""
+    """Strings of varying lengths in ``data``, whose bytes can be read as integers relative to each string's start or
+    end.
+    """
 
     def __init__(self, data: np.ndarray, starts: np.ndarray, lengths: np.ndarray) -> None:
         self._data = data
@@ -87,24 +90,28 @@ class _Apart:
 
     @property
     def lengths(self) -> Any:
-        """uint64 per text."""
+        """Return the length of each string in bytes (uint64)."""
         return self._lengths.view(np.uint64)
 
     def after_start(self, kind: str, distance: int) -> np.ndarray:
+        """Read one integer of numpy type ``kind`` from each string, ``distance`` bytes after its start."""
         return self._numbers(kind)[self._starts + distance if distance else self._starts]
 
     def before_end(self, kind: str, distance: int) -> np.ndarray:
+        """Read one integer of numpy type ``kind`` from each string, ``distance`` bytes before its end."""
         return self._numbers(kind)[self._starts + self._lengths - distance]
 
     def middle(self) -> np.ndarray:
+        """Return the middle byte of each string."""
         return self._data[self._starts + (self._lengths >> 1)]
 
     def longer(self, length: int) -> tuple[Any, _Apart]:
-        """Which are longer, and those."""
+        """Return the indexes of the strings longer than ``length``, and those strings."""
         chosen = np.flatnonzero(self._lengths > length)
         return chosen, _Apart(self._data, self._starts[chosen], self._lengths[chosen])
 
     def _numbers(self, kind: str) -> np.ndarray:
+        """Return a view of the data with an integer of numpy type ``kind`` starting at every byte offset."""
         places = len(self._data) + 1 - np.dtype(kind).itemsize
         return np.ndarray((max(places, 0),), dtype=kind, buffer=self._data, strides=(1,))
 
@@ -114,7 +121,10 @@ class _Apart:
 
 
 class _Alike:
-    """The same for texts of one length, one after the other, as most ids are: read at a stride, in half of the time."""
+    """Consecutive strings of equal length, as most ids are.
+
+    Same interface as :class:`_VariableLengthStrings`, but strided reads take half the time.
+    """
 
     def __init__(self, data: np.ndarray, first: int, length: int, count: int) -> None:
         self._data = data
@@ -148,10 +158,12 @@ _Texts = _Apart | _Alike
 
 
 def _hash_0(texts: _Texts) -> np.ndarray:
+    """Return the xxh3-64 hashes of empty strings."""
     return np.full(texts.count, xxhash.xxh3_64_intdigest(b""), dtype=np.uint64)
 
 
 def _hash_3(texts: _Texts) -> np.ndarray:
+    """Return the xxh3-64 hashes of strings of 1 to 3 bytes."""
     first: np.ndarray = texts.after_start("u1", 0).astype(np.uint64)
     middle: np.ndarray = texts.middle().astype(np.uint64)
     last: np.ndarray = texts.before_end("u1", 1).astype(np.uint64)
@@ -165,6 +177,7 @@ def _hash_3(texts: _Texts) -> np.ndarray:
 
 
 def _hash_8(texts: _Texts) -> np.ndarray:
+    """Return the xxh3-64 hashes of strings of 4 to 8 bytes."""
     mixed: np.ndarray = texts.after_start("<u4", 0).astype(np.uint64)
     mixed <<= np.uint64(32)
     mixed += texts.before_end("<u4", 4)
@@ -178,16 +191,18 @@ def _hash_8(texts: _Texts) -> np.ndarray:
 
 
 def _hash_16(texts: _Texts) -> np.ndarray:
+    """Return the xxh3-64 hashes of strings of 9 to 16 bytes."""
     low = texts.after_start("<u8", 0) ^ _FLIP_16_LOW
     high = texts.before_end("<u8", 8) ^ _FLIP_16_HIGH
     return _avalanche(texts.lengths + low.byteswap() + high + _folded_product(low, high))
 
 
 def _hash_128(texts: _Texts) -> np.ndarray:
+    """Return the xxh3-64 hashes of strings of 17 to 128 bytes."""
     hashes: np.ndarray = np.full(texts.count, texts.lengths)
     hashes *= _PRIME64_1
     for turn in range(4):
-        # A turn takes 16 bytes from either side, so longer texts take more turns.
+        # Each round consumes 16 bytes from both ends, so longer strings take more rounds.
         chosen, longer = texts.longer(32 * turn) if turn else (slice(None), texts)
         if not longer.count:
             break
@@ -199,6 +214,7 @@ def _hash_128(texts: _Texts) -> np.ndarray:
 
 
 def _mixed_16(first: np.ndarray, second: np.ndarray, secret: int) -> np.ndarray:
+    """Mix two 64-bit words with the secret at byte offset ``secret`` (``XXH3_mix16B``)."""
     return _folded_product(first ^ _secret(secret), second ^ _secret(secret + 8))
 
 
@@ -206,7 +222,7 @@ def _hash_long(texts: _Texts) -> np.ndarray:
     return np.fromiter(map(xxhash.xxh3_64_intdigest, texts.each()), dtype=np.uint64, count=texts.count)
 
 
-#: (shortest, longest, function) by bytes of a text, as xxh3 tells them apart.
+#: (minimum length, maximum length, hash function) for each length range that xxh3 distinguishes.
 _WAYS: Final = (
     (0, 0, _hash_0),
     (1, 3, _hash_3),
@@ -226,7 +242,7 @@ def _rotated(numbers: np.ndarray, bits: int) -> np.ndarray:
 
 
 def _folded_product(a: np.ndarray, b: np.ndarray) -> np.ndarray:
-    """Upper and lower half of the 128-bit product, joined by exclusive or; from four products of 32-bit halves."""
+    """Return the XOR of the upper and lower halves of the 128-bit product, computed from four 32-bit products."""
     half = np.uint64(32)
     a_low, a_high = a & _LOW_HALF, a >> half
     b_low, b_high = b & _LOW_HALF, b >> half
@@ -245,7 +261,7 @@ def _avalanche(numbers: np.ndarray) -> np.ndarray:
 
 
 def mixed(words: np.ndarray) -> np.ndarray:
-    """The finalizer of splitmix64: each bit of a 64-bit word changes half of those of its hash."""
+    """Hash 64-bit words with the splitmix64 finalizer, in which each input bit affects half of the output bits."""
     words = (words ^ (words >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     words = (words ^ (words >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
     return words ^ (words >> np.uint64(31))

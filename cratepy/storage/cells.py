@@ -1,8 +1,8 @@
-"""Single cells of Arrow arrays as SQL values, without pyarrow's 1–2 µs a cell.
+"""Reads single cells of Arrow arrays as SQL values, avoiding pyarrow's cost of 1–2 µs per cell.
 
-In: an array at rest and its SQL type. Out: a function row → SQL value that reads the array's buffers directly (0.15 µs
-for a number, 0.3 µs for a text). Making the function costs 2 µs, so it is kept with the block it reads. Kinds without a
-fast path (arrays, intervals, numerics) go through :func:`cratepy.model.arrow.from_arrow`; results are the same.
+A cell reader accesses the array's buffers directly (0.15 µs for a number, 0.3 µs for a string). Creating one takes 2
+µs, so it is cached with its block. Types without a fast path (arrays, intervals, numerics) go through
+:func:`cratepy.model.arrow.from_arrow`, with the same results.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cratepy.model.types import DataType
 
 CellReader = Callable[[int], Any]
 
-#: Kind → format of :meth:`memoryview.cast` and bytes of a value.
+#: The :meth:`memoryview.cast` format and the byte width of each fixed-width type kind.
 _FIXED: Final[dict[str, tuple[str, int]]] = {
     "byte": ("b", 1),
     "smallint": ("h", 2),
@@ -36,12 +36,12 @@ _FIXED: Final[dict[str, tuple[str, int]]] = {
 
 
 def as_type(column: pa.Array, wanted: pa.DataType) -> pa.Array:
-    """A column that was written when it had another type. Whole numbers become the nearest fractions."""
+    """Cast a column that was written with an earlier type. Integers are rounded to the nearest floating-point value."""
     return column.cast(wanted, safe=not pa.types.is_floating(wanted))
 
 
 def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
-    """A function giving the SQL value of a row of the array; it keeps the array's buffers alive."""
+    """Return a function that maps a row position to its SQL value in the array. It keeps the array's buffers alive."""
     kind = data_type.kind
     if kind == "double precision":
         array = as_type(array, stored_type(data_type))
@@ -83,6 +83,7 @@ def _text_reader(array: pa.Array, *, is_json: bool) -> CellReader:
 
 
 def bit_reader(bitmap: pa.Buffer, offset: int) -> CellReader:
+    """Return a function that maps a row position to its bit in an Arrow bitmap."""
     bits = memoryview(bitmap).cast("B")
 
     def read(row: int) -> bool:

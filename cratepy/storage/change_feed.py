@@ -1,10 +1,10 @@
-"""Reads what has changed in a shard since a cursor: the newest version of each row, and the ids that were deleted.
+"""Reads the changes of a shard since a cursor: the newest version of each changed row, and the deleted ids.
 
-Segments keep rows in the order of their sequence numbers, so the rows behind a cursor are a suffix of the shard, and the first copy is
-the same read from the beginning. Deletes come from the tombstones. No file and no log is held for a reader, and a cursor is good on
-every copy of the shard.
+Segments keep rows in seq_no order, so the rows after a cursor are a suffix of the shard, and the initial copy is the
+same read from the start. Deletes come from the tombstones. No files or logs are retained for a reader, and a cursor is
+valid on every copy of the shard.
 
-A page says what is true of its ids now, not what happened to them. So reading from an older cursor again does no harm.
+A page holds the current state of its ids, not their history, so rereading from an older cursor is harmless.
 """
 
 from __future__ import annotations
@@ -34,25 +34,26 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.stored import SegmentDamaged, StoredBlock
 
-#: The metadata of a page that lists, in JSON, the sub-columns which may have been widened to double precision.
+#: The schema metadata key under which a page lists, as JSON, the sub-columns that may have been widened to double
+#: precision.
 DOUBLE_LEAVES: Final = b"double_leaves"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangePage:
-    """Confirmed changes; the deletes are to be applied first."""
+    """One page of replicated changes. Apply the deletes before the rows."""
 
     deleted: list[str]
-    #: The table's columns at rest, then ``_id`` and ``_version``.
+    #: The table columns in storage representation, followed by ``_id`` and ``_version``.
     rows: pa.RecordBatch | None
     cursor: ChangeCursor
-    #: Whether the reader now has everything that was written while ``definition`` or an earlier one held, up to this read.
+    #: True if the reader now has everything written before this read under ``definition`` or an earlier definition.
     is_last: bool
     definition: TableDefinition
 
 
 class ChangeFeed:
-    """See the module. For worker threads."""
+    """Reads the changes of one shard copy page by page. Use it on worker threads."""
 
     def __init__(self, core: ShardCore, maintainer: ShardMaintainer) -> None:
         self._core = core
@@ -60,18 +61,19 @@ class ChangeFeed:
 
     @property
     def end(self) -> LogPoint:
-        """The last operation. Any thread."""
+        """Return the seq_no and primary term of the copy's last operation. Thread-safe."""
         seq_no = self._core.max_seq_no
         return LogPoint(seq_no, term_of(self._core.terms, seq_no))
 
     def has(self, point: LogPoint) -> bool:
-        """Whether this copy has the operation. Any thread."""
+        """Return True if this copy's history contains the operation. Thread-safe."""
         return Lineage(self._core.terms, self._core.max_seq_no).has(point.seq_no, point.primary_term)
 
     def read(self, cursor: ChangeCursor | None, wanted: HashRange) -> ChangePage:
-        """The next page: rows of that range, and all deletes. Without a cursor the first page of all rows.
+        """Return the next page: the changed rows whose routing hash is in ``wanted``, and all deletes.
 
-        Raises HistoryTrimmed: the reader has to begin anew; StaleRouting: deletes are not kept here yet; and what a refresh raises.
+        Without a cursor, start at the first row of the shard. Raises HistoryTrimmed if the reader must start over,
+        StaleRouting if this copy does not keep tombstones yet, and any error of a refresh.
         """
         core = self._core
         with core.write_lock:
@@ -79,7 +81,7 @@ class ChangeFeed:
             definition, last = core.layout.definition, core.max_seq_no
             tombstones = self._tombstones(cursor)
         if core.shown < last:
-            self._maintainer.refresh()  # It waits until all of this is confirmed.
+            self._maintainer.refresh()  # Waits until all of these operations are replicated.
         with core.write_lock:
             segments, layout = core.state.segments, core.layout
             seen = LogPoint(core.shown, term_of(core.terms, core.shown))
@@ -100,6 +102,10 @@ class ChangeFeed:
         )
 
     def _tombstones(self, cursor: ChangeCursor | None) -> list[tuple[str, int]]:
+        """Return the (id, seq_no) of the deletes after the cursor.
+
+        Raise HistoryTrimmed if the cursor is no longer valid.
+        """
         core = self._core
         known_from = core.tombstones.known_from
         if known_from is None:
@@ -113,7 +119,7 @@ class ChangeFeed:
         return core.tombstones.after(cursor.deletes)
 
     def oldest_ids(self, *, until: int) -> list[str]:
-        """At most a block of the rows whose last change is no later than this operation; none if there are none."""
+        """Return up to one block of ids whose last change has a seq_no of at most ``until``, oldest first."""
         self._maintainer.refresh()
         try:
             for block, places, seq_nos in _blocks_after(self._core.state.segments, -1):
@@ -126,7 +132,7 @@ class ChangeFeed:
 
 
 def _first_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
-    """As many as fit a page."""
+    """Return the ids of as many leading tombstones as fit in a page."""
     ids, size = [], 0
     for row_id, _ in tombstones[: limits.CHANGE_PAGE_ROWS]:
         ids.append(row_id)
@@ -137,7 +143,9 @@ def _first_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
 
 
 def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple[StoredBlock, np.ndarray, np.ndarray]]:
-    """The blocks with live rows behind a sequence number, each with the places and the sequence numbers of these."""
+    """Yield each block that has live rows with a seq_no above ``after``, with the positions and seq_nos
+    of those rows.
+    """
     newer = (ColumnRange(SEQ_NO, minimum=after + 1),)
     for live in segments:
         for index, block in enumerate(live.segment.blocks):
@@ -155,7 +163,9 @@ def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple
 def _rows_after(
     segments: Sequence[LiveSegment], after: int, layout: Layout, wanted: HashRange | None
 ) -> tuple[pa.RecordBatch | None, int | None]:
-    """A page of rows, and the last sequence number that it covers if there are more."""
+    """Return a page of the rows with a seq_no above ``after``, and the last seq_no it covers (None if
+    no rows remain).
+    """
     names = [*(source for _, source in layout.columns), ID, VERSION]
     schema = pa.schema([pa.field(name, stored_type(layout.types[name])) for name in names])
     if leaves := sorted(layout.guessed_doubles.difference(names)):
@@ -184,7 +194,7 @@ def _rows_after(
 
 
 def _fitting(batch: pa.RecordBatch, places: np.ndarray) -> pa.RecordBatch:
-    """The first of these rows that fit a page, one at least."""
+    """Return as many of the rows at ``positions`` as fit in a page, and at least one."""
     count = max(1, limits.CHANGE_PAGE_BYTES * batch.num_rows // batch.nbytes)
     taken = batch.take(pa.array(places[:count]))
     while taken.num_rows > 1 and taken.nbytes > 2 * limits.CHANGE_PAGE_BYTES:

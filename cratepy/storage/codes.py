@@ -1,7 +1,8 @@
-"""A column of a block as it is stored when it has few values: a small number for each row, and what each number stands for.
+"""Exposes a column chunk with few distinct values as dictionary codes: a small integer per row, and the value of each
+code.
 
-A condition can be decided once for each value, and a few rows can be picked without decoding the others (Abadi, Madden and Ferreira,
-"Integrating Compression and Execution in Column-Oriented Database Systems", 2006).
+A predicate can then be evaluated once per value, and a few rows can be selected without decoding the others (Abadi,
+Madden and Ferreira, "Integrating Compression and Execution in Column-Oriented Database Systems", 2006).
 """
 
 from __future__ import annotations
@@ -17,19 +18,24 @@ from cratepy.storage.encoding import Encoding, Parts, Piece, is_fixed
 
 @dataclass(frozen=True, slots=True)
 class Codes:
-    #: Unsigned, one for each row, all below ``count``.
+    """A column of one block as a code per row, with either a dictionary or a frame-of-reference base."""
+
+    #: The unsigned code of each row, always below ``count``.
     numbers: np.ndarray
     count: int
-    #: Of the values, in flight.
+    #: The Arrow type of the values, in execution representation.
     type: pa.DataType
-    #: The value of each number, NULL among them if a row has it. None in a frame: there the value is ``base`` + the number.
+    #: The value of each code, including NULL if a row is NULL. None for frame-of-reference encoding, where the value is
+    #: ``base`` + code.
     dictionary: pa.Array | None = None
     base: int = 0
 
     def of_rows(self, places: np.ndarray) -> Codes:
+        """Return the codes of the rows at the given positions."""
         return Codes(self.numbers.take(places), self.count, self.type, self.dictionary, self.base)
 
     def decoded(self) -> pa.Array:
+        """Return the value of every row as an Arrow array."""
         if self.dictionary is not None:
             return taken(self.dictionary, self.numbers)
         values: np.ndarray = self.numbers.astype(f"i{self.type.byte_width}")
@@ -38,13 +44,14 @@ class Codes:
 
 
 def has_codes(piece: Piece, at_rest: pa.DataType) -> bool:
+    """Return True if the column chunk can be read as codes: it is a dictionary or a narrow frame-of-reference chunk."""
     if piece.encoding is Encoding.FRAME:
         return is_fixed(at_rest) and piece.width <= 2 and not piece.step and not piece.null_count
     return piece.encoding is Encoding.DICTIONARY
 
 
 def codes_of(piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType) -> Codes:
-    """Of a piece that :func:`has_codes`. The numbers stay where they are, unless there are NULLs."""
+    """Read the codes of a column chunk for which :func:`has_codes` is True. They are copied only if there are NULLs."""
     parts = Parts(data)
     validity = parts.validity(piece, rows)
     if piece.encoding is Encoding.FRAME:

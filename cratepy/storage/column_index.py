@@ -1,7 +1,9 @@
-"""Indexes of plain columns: the places of a block's rows in the order of their values, two bytes a row.
+"""Builds and searches adaptive indexes on scalar columns. An index lists a block's row positions in value order, at two
+bytes per row.
 
-An index is ordered when a selective filter asks for the column a second time, built beside the queries, and lives in the node's cache: writes
-and the disk pay nothing (adaptive indexing: Idreos, Kersten and Manegold, "Database Cracking", 2007). A search reads some thirty cells where they lie.
+An index is scheduled when a second scan applies a selective filter to the column. It is built in the background and
+lives in the node's cache, so it costs nothing on writes or on disk (Idreos, Kersten and Manegold, "Database Cracking",
+2007). A binary search reads about thirty cells in place.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.scanning import LiveBlock
 from cratepy.storage.stored import SegmentDamaged
 
-#: An index serves if it leaves at most one row in so many.
+#: An index is used only if at most one in this many rows matches.
 _SELECTIVE: Final = 64
 _NOTE_BYTES: Final = 256
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.uint16)
@@ -28,21 +30,24 @@ assert limits.SEGMENT_BLOCK_ROWS <= 2**16
 
 
 class IndexSearch:
-    """The searches of one scan."""
+    """Looks up the range predicates of one scan in column indexes, and schedules the indexes that are missing."""
 
     def __init__(self, ranges: Sequence[ColumnRange], *, is_forced: bool = False) -> None:
-        """``is_forced``: indexes are built by the search itself, and used however many rows they leave."""
+        """Prepare the search. With ``is_forced``, indexes are built immediately and used however many rows match."""
         bounded = [one for one in ranges if one.minimum is not None or one.maximum is not None]
         self._ranges = sorted(bounded, key=lambda one: one.minimum != one.maximum)
         self._is_forced = is_forced
         self._name = object()
-        #: Sources of which a sample has shown that few rows match.
+        #: The sources for which a sample showed that few rows match.
         self._selective: set[str] = set()
-        #: Of the indexes that this scan uses or has ordered. More than the cache holds would push each other out for ever.
+        #: The size of the indexes that this scan uses or has scheduled. Beyond the cache size they would keep evicting
+        #: each other.
         self._index_bytes = 0
 
     def places(self, block: LiveBlock) -> np.ndarray | None:
-        """Ascending places of live rows, among which are all that are in the ranges; None: any may be."""
+        """Return the ascending positions of the block's live rows that may match the ranges, or None if no index
+        applies.
+        """
         for wanted in tuple(self._ranges):
             try:
                 found = self._stored_places(block, wanted)
@@ -53,9 +58,13 @@ class IndexSearch:
         return None
 
     def _stored_places(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
+        """Return the stored row positions that match one range, or None if there is no selective index.
+
+        May schedule the index.
+        """
         stored, source = block.stored, wanted.source
         piece = stored.described(source)
-        # Without bounds there is no order: NaN is among the values.
+        # A chunk without min/max contains NaN, so its values cannot be ordered.
         if piece is None or piece.minimum is None or piece.maximum is None or source not in block.layout.indexed:
             return None
         spans: list[tuple[Any, Any]] = [(value, value) for value in wanted.values]
@@ -83,6 +92,7 @@ class IndexSearch:
 
 
 def _run(order: memoryview, read: CellReader, low: Any, high: Any) -> memoryview:
+    """Return the slice of the sorted positions whose values are between ``low`` and ``high``, inclusive."""
     first = bisect.bisect_left(order, low, key=read)
     if first == len(order) or read(order[first]) > high:
         return order[:0]
@@ -90,12 +100,14 @@ def _run(order: memoryview, read: CellReader, low: Any, high: Any) -> memoryview
 
 
 def _seems_common(spans: Sequence[tuple[Any, Any]], read: CellReader, rows: int) -> bool:
+    """Return True if a sample of the block suggests that too many rows match for an index to help."""
     sample = [read(row) for row in range(0, rows, max(1, rows // (2 * _SELECTIVE)))]
     found = sum(value is not None and low <= value <= high for value in sample for low, high in spans)
     return found * _SELECTIVE > max(len(sample), 2 * _SELECTIVE)
 
 
 def _order(block: LiveBlock, source: str) -> tuple[memoryview, int]:
+    """Return the positions of a column's non-NULL rows in value order, and the size of that index in bytes."""
     try:
         column = block.stored.column(source)
     except SegmentDamaged as error:

@@ -1,8 +1,7 @@
-"""Columns kept for the next scan, and which of their rows live.
+"""Caches decoded columns between scans, and selects their live rows.
 
-In: arrays in flight, dead rows. Out: a cache bounded in bytes; live rows, and the views of those. Rows of a ``string_view``
-are selected by fancy-indexing its 16-byte views: pyarrow has no kernel for it, and this is 10 times faster than copying
-the text. Source: Arrow columnar format, "Variable-size Binary View Layout".
+Rows of a ``string_view`` array are selected by indexing its 16-byte views with numpy. pyarrow has no kernel for this,
+and it is 10 times faster than copying the strings. Source: Arrow columnar format, "Variable-size Binary View Layout".
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ from cratepy.storage.encoding import is_fixed
 if TYPE_CHECKING:
     from cratepy.storage.segment import Segment
 
-#: Of a view; a text that does not fit within it adds its own bytes.
+#: The size of one string view. A string that does not fit inline adds its own bytes.
 VIEW_BYTES: Final = 16
 
 
 class ColumnCache:
-    """Arrays by key, least recently used go first; bounded in bytes. Safe on all threads; one for a node."""
+    """A thread-safe LRU cache with a limit in bytes. A node has one, for decoded columns."""
 
     def __init__(self, bytes_max: int = limits.COLUMN_CACHE_BYTES_MAX) -> None:
         self.bytes_max = bytes_max
@@ -37,16 +36,19 @@ class ColumnCache:
         self._lock = threading.Lock()
         self.cached_bytes = 0
         self._orders: dict[Any, Callable[[], tuple[Any, int]]] = {}
-        #: Called, on any thread, when something is ordered and nothing was.
+        #: Called on any thread when a build is scheduled and the queue was empty.
         self.on_order: Callable[[], None] = lambda: None
 
     @functools.cached_property
     def indexes(self) -> ColumnCache:
-        """Room of their own, a third as much, for indexes of columns: a large scan would push them out."""
+        """Return a separate cache for column indexes, a third of the size, so that a large scan does not evict them."""
         return ColumnCache(self.bytes_max // 3)
 
     def get(self, key: Any, make: Callable[[], tuple[Any, int]]) -> Any:
-        """The value kept under ``key``; else ``make`` gives it and its bytes. Two threads may both make it."""
+        """Return the cached value for ``key``, or call ``make`` for the value and its size and cache it.
+
+        Two threads may both call ``make``.
+        """
         with self._lock:
             found = self._entries.get(key)
             if found is not None:
@@ -63,7 +65,7 @@ class ColumnCache:
         return value
 
     def find(self, key: Any) -> Any:
-        """The value kept under ``key``, or None."""
+        """Return the cached value for ``key``, or None."""
         with self._lock:
             if key not in self._entries:
                 return None
@@ -71,7 +73,7 @@ class ColumnCache:
             return self._entries[key][0]
 
     def order(self, key: Any, make: Callable[[], tuple[Any, int]]) -> None:
-        """Leave the making of an entry to whoever calls :meth:`fill_order`; if very many wait, it is not made."""
+        """Queue a cache entry to be built later by :meth:`build_next`. Drop the request if the queue is full."""
         with self._lock:
             is_first = not self._orders
             if len(self._orders) < limits.CACHE_ORDERS_MAX:
@@ -80,7 +82,7 @@ class ColumnCache:
             self.on_order()
 
     def fill_order(self) -> bool:
-        """Make the entry that was ordered first; False if none waits. Raises what the making does."""
+        """Build the oldest scheduled entry. Return False if none is scheduled. Errors of the build propagate."""
         with self._lock:
             if not self._orders:
                 return False
@@ -90,7 +92,7 @@ class ColumnCache:
         return True
 
     def drop(self, is_dead: Callable[[Any], bool]) -> None:
-        """Forget entries whose key says so: their segment is gone."""
+        """Remove the entries and scheduled builds whose key satisfies ``is_dead``, because their segment is gone."""
         with self._lock:
             self._orders = {key: make for key, make in self._orders.items() if not is_dead(key)}
             for key in [key for key in self._entries if is_dead(key)]:
@@ -98,7 +100,7 @@ class ColumnCache:
 
 
 def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | None:
-    """Places of the live rows in a block (int64), or None if all are."""
+    """Return the positions of the live rows in a block (int64), or None if all its rows are live."""
     start, end = segment.starts[index], segment.starts[index + 1]
     dead = deletes & BitMap(range(start, end))
     if not dead:
@@ -109,19 +111,19 @@ def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | Non
 
 
 def taken(array: pa.Array, places: np.ndarray) -> pa.Array:
-    """These rows of a column in flight."""
+    """Return the rows at ``positions`` of an array in execution representation."""
     kind = array.type
     if kind == pa.string_view():
         return selected_views(array, places)
     if array.null_count or not is_fixed(kind):
         return array.take(places)
-    # Arrow's kernel takes 20 µs to begin.
+    # Arrow's take kernel has a fixed overhead of 20 µs.
     values = np.frombuffer(array.buffers()[1], f"u{kind.byte_width}", len(array), array.offset * kind.byte_width)
     return pa.Array.from_buffers(kind, len(places), [None, pa.py_buffer(values.take(places))], 0)
 
 
 def selected_views(array: pa.Array, live: np.ndarray) -> pa.Array:
-    """The rows ``live`` of a ``string_view`` array; the texts are shared."""
+    """Return the rows ``live`` of a ``string_view`` array without copying the string data."""
     validity, views, *data = array.buffers()
     chosen = np.frombuffer(views, dtype="V16", count=len(array), offset=16 * array.offset).take(live)
     if array.null_count:

@@ -1,11 +1,13 @@
-"""Group commit: one thread of a node makes translogs durable for everyone who waits; others help when it is held up.
+"""Implements group commit: one thread per node syncs translogs for all waiting writers.
 
-In: (shard, position, callback). Out: callbacks, once the position is durable or never will be. While one fsync of a shard
-runs its next waiters gather, so under load one fsync serves many writers, and a single writer waits for nothing but its
-own. Shards are synced one after the other by the leading thread: handing over to more threads costs more than a fast
-disk's fsync (with 6 shards and 64 writers four threads did 4,600 commits a second, one did 8,000). But one slow file must
-not hold the others up: if no sync ends for ``limits.COMMIT_PATIENCE_S`` while shards stand in the queue, a helper takes the next.
-After each shard's callbacks the listeners are called once, so that an event loop is woken once for all its writers.
+While a shard's fsync runs, new waiters accumulate for the next one. Under load, one fsync therefore serves many
+writers, and a lone writer waits only for its own.
+
+One thread syncs the shards in turn, because handing work to more threads costs more than an fsync on a fast disk (with
+6 shards and 64 writers, four threads did 4,600 commits a second and one did 8,000). So that one slow file does not
+block the rest, a helper thread takes the next shard if no sync finishes within ``limits.COMMIT_PATIENCE_S``.
+
+The listeners are called once after each shard's callbacks, so an event loop wakes only once for all its writers.
 """
 
 from __future__ import annotations
@@ -26,19 +28,22 @@ _log = logging.getLogger(__name__)
 
 
 class Committer:
-    """Threads start when they are needed and end with :meth:`close`, after all waiters are answered."""
+    """Syncs translogs on behalf of waiting writers.
+
+    Threads start on demand and stop in :meth:`close`, after all waiters are notified.
+    """
 
     def __init__(self) -> None:
-        #: Called on a committer's thread after callbacks were.
+        #: Called on a committer thread after each group of callbacks.
         self.listeners: list[Callable[[], None]] = []
         self._lock = threading.Lock()
-        #: Shards that stand in the queue or are being synced, with those that wait for their next sync.
+        #: The shards that are queued or being synced, each with the waiters for its next sync.
         self._waiting: dict[Shard, list[tuple[int, Done]]] = {}
         self._waiters = 0
         self._queue: deque[Shard] = deque()
         self._is_drained = threading.Condition(self._lock)
         self._threads: list[threading.Thread] = []
-        #: The leader sleeps, or is about to; who sees it puts a token.
+        #: True if the main committer thread is asleep or about to be. A caller that sees this wakes it with a token.
         self._is_idle = False
         self._tokens: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._calls_for_help: queue.SimpleQueue[None] = queue.SimpleQueue()
@@ -49,7 +54,11 @@ class Committer:
         self._closing = threading.Event()
 
     def wait(self, shard: Shard, position: int, done: Done) -> None:
-        """Call ``done`` on a committer's thread. Raises TooManyRequests above the limit of waiters."""
+        """Register ``done`` to be called on a committer thread once the translog is durable up to ``position``, or has
+        failed.
+
+        Does not block. Raises TooManyRequests if there are too many waiters.
+        """
         with self._lock:
             if self._waiters >= limits.DURABILITY_WAITERS_MAX:
                 raise TooManyRequests(f"more than {limits.DURABILITY_WAITERS_MAX} writes wait for the disk")
@@ -88,6 +97,7 @@ class Committer:
             thread.join()
 
     def _lead(self) -> None:
+        """Run the main committer thread: sync queued shards, and sleep when there are none."""
         while not self._closing.is_set():
             while self._serve_next():
                 continue
@@ -97,7 +107,7 @@ class Committer:
                 self._tokens.get()
 
     def _watch_over(self) -> None:
-        """Call helpers while shards stand in the queue and no sync ends."""
+        """Run the watchdog thread: wake a helper thread whenever shards are queued and no sync finishes in time."""
         while not self._closing.is_set():
             self._watch.wait()
             self._watch.clear()
@@ -113,6 +123,7 @@ class Committer:
             self._is_watched = False
 
     def _help(self) -> None:
+        """Run a helper thread: each time the watchdog wakes it, sync shards until the queue is empty."""
         while True:
             self._calls_for_help.get()
             if self._closing.is_set():
@@ -123,7 +134,7 @@ class Committer:
                 self._busy_helpers -= 1
 
     def _serve_next(self) -> bool:
-        """Sync the shard that stands first in the queue and answer its waiters; False: there is none."""
+        """Sync the first shard in the queue and notify its waiters. Return False if the queue is empty."""
         with self._lock:
             if not self._queue:
                 return False
@@ -142,13 +153,15 @@ class Committer:
         return True
 
     def _commit(self, shard: Shard, waiters: list[tuple[int, Done]]) -> None:
+        """Sync the shard if necessary, then call each waiter with None or the error, and then the listeners."""
         error: BaseException = ShardFailed(f"The translog of {shard} was synced, but not as far as it was written")
         if shard.synced_position < max(position for position, _ in waiters):
             try:
                 shard.sync()
             except ShardFailed as failure:
                 error = failure
-            except Exception as bug:  # the thread serves every writer of the node: one shard's bug is that shard's
+            # this thread serves all writers of the node, so a bug in one shard must not stop it
+            except Exception as bug:
                 _log.exception("the translog of %s could not be synced", shard)
                 error = bug
         synced = shard.synced_position
@@ -159,8 +172,9 @@ class Committer:
 
     @staticmethod
     def _call(function: Callable[..., None], *arguments: object) -> None:
+        """Call a callback, and log any exception that it raises."""
         try:
             function(*arguments)
         except Exception:
-            # A callback's bug must not leave every other writer of the node without an answer.
+            # A bug in one callback must not leave the node's other writers without a reply.
             _log.exception("a durability callback failed")

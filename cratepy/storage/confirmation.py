@@ -1,8 +1,8 @@
-"""How far the other complete copies of a shard have come: what none of them lacks is *confirmed*.
+"""Tracks the global checkpoint of a primary: the highest seq_no that is durable on every in-sync replica.
 
-In: what replicas say that they have on their disks. Out: calls and threads that go on. A primary without other complete copies has
-no such object: there what is durable is confirmed. An operation that is not confirmed may vanish with this node, so nobody is told
-of it, no reader is shown it, and no segment is made of it.
+An operation above the checkpoint could be lost with this node, so it is not acknowledged, not visible to readers and
+not written to a segment. A primary without in-sync replicas has no tracker; there, an operation only has to be durable
+locally.
 """
 
 from __future__ import annotations
@@ -15,48 +15,54 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import CopiesBehind, PrimaryResigned
 
-#: More than there are operations: no other copy has to be waited for.
+#: The checkpoint of a primary that has no replica to wait for. It is higher than any seq_no.
 EVERYTHING: Final = 2**63 - 1
 
 Told = Callable[[BaseException | None], None]
 
 
 class Confirmation:
-    """See the module. ``seq_no`` may be read on any thread."""
+    """The global checkpoint of one primary, and the callers waiting for it to advance.
+
+    ``seq_no`` may be read on any thread.
+    """
 
     def __init__(self, *, on_wanted: Callable[[], None]) -> None:
-        """``on_wanted`` is called on any thread when somebody begins to wait."""
-        #: Every operation up to this one is on the disks of the others; EVERYTHING while no other copy counts.
+        """Create the tracker on the event loop. ``on_wanted`` is called on any thread when a caller starts to wait."""
+        #: All operations up to this one are durable on every tracked replica. NO_REPLICAS while no replica is tracked.
         self.seq_no = EVERYTHING
         self._on_wanted = on_wanted
         self._loop = threading.get_ident()
-        #: Who waits on the event loop, by what for.
+        #: The seq_nos awaited on the event loop, in ascending order and parallel to their callbacks.
         self._awaited: list[int] = []
         self._told: list[Told] = []
         self._advanced = threading.Condition()
-        #: What threads wait for.
+        #: The seq_nos that blocked threads are waiting for.
         self._awaited_in_threads: list[int] = []
         self._failure: BaseException | None = None
-        #: Counts the calls of :meth:`give_up`, so that waiting threads notice one.
+        #: The number of calls to :meth:`fail_waiters`, so that blocked threads can detect one.
         self._times_given_up = 0
 
     @property
     def has_ended(self) -> bool:
-        """Whether the copy does not lead any more, or no other copy counts."""
+        """Return True if tracking has ended, because the copy is no longer the primary or has no tracked replicas."""
         return self._failure is not None
 
     @property
     def first_awaited(self) -> int:
-        """The first operation that somebody on the event loop waits for; -1: nobody does."""
+        """Return the lowest seq_no awaited on the event loop, or -1 if there is none."""
         return self._awaited[0] if self._awaited else -1
 
     @property
     def awaited(self) -> int:
-        """The last operation that somebody waits for, on the event loop or in a thread; -1: nobody does."""
+        """Return the highest seq_no awaited on the event loop or by a thread, or -1 if there is none."""
         return max([*self._awaited[-1:], *self._awaited_in_threads], default=-1)
 
     def when_reached(self, seq_no: int, told: Told) -> None:
-        """Call ``told`` on the event loop, perhaps at once: with None, or with the reason why it will never be known here."""
+        """Call ``callback`` on the event loop once the checkpoint reaches ``seq_no``, possibly immediately.
+
+        It receives None, or the error that explains why this node will never learn the outcome.
+        """
         if self._failure is not None or self.seq_no >= seq_no:
             told(self._failure if self.seq_no < seq_no else None)
             return
@@ -66,15 +72,18 @@ class Confirmation:
         self._on_wanted()
 
     def tell(self) -> None:
-        """Searches here see more than before: those of the other copies shall, too. Any thread."""
+        """Wake the replica links after a refresh, so that they send the new visible seq_no. Thread-safe."""
         self._on_wanted()
 
     def begin(self, seq_no: int) -> None:
-        """Another copy counts from now on; up to here nobody has to wait for it any more. On the event loop."""
+        """Lower the checkpoint to at most ``seq_no``, so that later operations wait for a newly tracked replica.
+
+        Call on the event loop.
+        """
         self.seq_no = min(self.seq_no, seq_no)
 
     def advance(self, seq_no: int) -> None:
-        """The others have come this far. On the event loop."""
+        """Raise the checkpoint to ``seq_no`` and release the waiters that it satisfies. Call on the event loop."""
         if seq_no <= self.seq_no:
             return
         with self._advanced:
@@ -88,14 +97,20 @@ class Confirmation:
                 tell(None)
 
     def end(self, failure: BaseException) -> None:
-        """The copy does not lead any more: what becomes of the rest is another node's to say. On the event loop."""
+        """Stop tracking after a demotion, and fail all current and future waiters.
+
+        The new primary decides the outcome of the operations above the checkpoint. Call on the event loop.
+        """
         with self._advanced:
             self._failure = failure
             self._advanced.notify_all()
         self.give_up(failure)
 
     def give_up(self, failure: BaseException) -> None:
-        """Tell all who wait that it will not be known here. On the event loop."""
+        """Fail all current waiters, because this node will not learn the outcome of their operations.
+
+        Call on the event loop.
+        """
         with self._advanced:
             self._times_given_up += 1
             self._advanced.notify_all()
@@ -105,9 +120,10 @@ class Confirmation:
             tell(failure)
 
     def wait(self, seq_no: int) -> None:
-        """Return when the others have come this far.
+        """Block until the checkpoint reaches ``seq_no``.
 
-        Raises CopiesBehind after ``CONFIRMED_WAIT_S``, on the event loop at once, and PrimaryResigned if the copy does not lead any more.
+        Raises CopiesBehind after ``CONFIRMED_WAIT_S``, or immediately if called on the event loop. Raises
+        PrimaryResigned if the copy is no longer the primary.
         """
         if self.seq_no >= seq_no:
             return
@@ -125,5 +141,5 @@ class Confirmation:
                 self._awaited_in_threads.remove(seq_no)
         if self.seq_no < seq_no:
             if self.has_ended:
-                raise PrimaryResigned(f"another copy leads before operation {seq_no} was confirmed")
+                raise PrimaryResigned(f"the primary was demoted before operation {seq_no} was replicated")
             raise CopiesBehind(f"replicas have operations up to {self.seq_no}, not {seq_no}")

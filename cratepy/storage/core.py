@@ -1,14 +1,14 @@
-"""What the modules of one shard copy share: its place, its locks, its state and what went wrong.
+"""Holds the state that the components of one shard copy share: its directory, locks, segments and failure status.
 
-In: nothing by itself. Out: one object that :mod:`writer`, :mod:`maintainer` and :mod:`merger` work on and
-:mod:`shard` reads. A module of its own so that each of them is about one thing.
+The writer, the maintainer and the merger modify this state, and the shard reads it.
 
-Locks, always taken in this order: *maintenance* (whoever changes the list of segments: refresh, flush, the short ends
-of a merge), *write* (whoever changes rows), and the log's own. *Files* (whoever removes files that readers may hold) is taken last. Readers take none: ``state`` is replaced as a whole.
+Locks are always taken in this order: the *maintenance* lock (to change the list of segments: refresh, flush, and the
+start and end of a merge), the *write* lock (to change rows), the translog's own locks, and last the *files* lock (to
+remove files that readers may hold). Readers take no lock, because ``state`` is replaced as a whole.
 
-Failure. What the disk refuses for good (a failed fsync, an I/O error) fails the copy: ``failure`` is set, nothing is
-acknowledged or written any more, the cluster makes another copy. A full disk is no failure: the operation is refused
-or put off, what was promised stays, and work goes on when there is space. See ``docs/decisions/0009``.
+A permanent disk error (a failed fsync, an I/O error) fails the copy: ``failure`` is set, nothing more is acknowledged
+or written, and the cluster creates another copy. A full disk is not a failure: the operation is refused or deferred,
+acknowledged data stays, and work resumes when there is space. See ``docs/decisions/0009``.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ from cratepy.storage.text.failures import TextIndexFailed
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
 
-#: Why maintenance may be put off; nothing is lost by it, and it is tried again later.
+#: The errors that defer maintenance. No data is lost, and the work is retried later.
 PUT_OFF: Final = (DiskFull, TextIndexFailed, CopiesBehind)
 
 
 @dataclass(slots=True)
 class Tally:
-    """What maintenance has done since the copy was opened: how often, and for how long."""
+    """The number and duration of refreshes, flushes and merges since the shard copy was opened."""
 
     refreshes: int = 0
     refresh_s: float = 0.0
@@ -56,7 +56,7 @@ class Tally:
 
 
 class ShardCore:
-    """See the module."""
+    """The shared mutable state of one open shard copy. The module docstring gives the lock order."""
 
     __slots__ = (
         "_sizes_checked_at",
@@ -132,52 +132,57 @@ class ShardCore:
         self.cache = cache
         self.layout = Layout(definition)
         self.buffer_bytes_max = limits.SHARD_BUFFER_BYTES_MAX
-        #: Called with writers stopped when a new translog has begun: what the older ones have and no segment will goes there.
+        #: Called with writers blocked after a new translog generation starts, to log again the operations that the
+        #: flush does not cover.
         self.on_roll: Callable[[], None] = lambda: None
         self.primary_term = 0
-        #: Under which terms the operations here were decided.
+        #: The primary term history of this copy's operations.
         self.terms: Terms = ()
-        #: Whether it is written to and read. One that follows another copy is neither.
+        #: True if this copy is the primary and accepts writes. A replica only applies the primary's operations.
         self.is_leading = True
-        #: Until then no write is taken, because another copy is about to lead; 0: they are.
+        #: Writes are rejected until this time, because another copy is about to become the primary. 0 if writes are
+        #: accepted.
         self.held_until = 0.0
-        #: How far the other complete copies are; None: there are none.
+        #: The global checkpoint tracker, or None if there are no in-sync replicas.
         self.confirmation: Confirmation | None = None
-        #: The last operation that searches here see, and the last one that searches of other copies may have seen.
+        #: The last seq_no visible to searches here, and the last one that searches on other copies may have seen.
         self.shown = self.must_show = -1
-        #: So many read the files that the manifest named when they began, so none of its files goes. With a lock of its own: who
-        #: wants to read them must not wait for a refresh, which may wait for him.
+        #: The number of readers that pin the manifest's files; no file is removed while there are any. It has its own
+        #: lock because such a reader must not wait for a refresh, which may itself be waiting for the reader.
         self.holders = 0
         self.files_lock = threading.Lock()
         self.max_seq_no = self.flushed_seq_no = -1
-        #: What had been flushed when the copy was opened, and the last operation that was found: those between may have been on their way.
+        #: The flushed and the maximum seq_no when the copy was opened. Operations between them may not have been
+        #: replicated.
         self.opened_seq_nos = (-1, -1)
         self.next_segment = 1
         self.failure: str | None = None
-        #: What maintenance met last, a full disk too; for operators.
+        #: The most recent maintenance error, including a full disk. Reported to operators.
         self.last_error: str | None = None
-        #: Set before locks are taken to close: merges stop at their next block.
+        #: Set before closing takes the locks, so that merges stop at their next block.
         self.is_closing = False
         self.is_closed = False
-        #: Without a confirmation: whether the other complete copies have every operation that was done here, or there are none.
+        #: Used when there is no checkpoint tracker: True if every operation applied here is known to be on all in-sync
+        #: copies.
         self.is_certain = False
-        #: The translogs were replayed, and ``log`` is there.
+        #: True once the translogs are replayed and ``log`` is set.
         self.is_open = False
-        #: Maintenance nobody asked for waits until then: the disk was full, or an index could not be built.
+        #: Background maintenance is deferred until this time, because the disk was full or an index could not be built.
         self.put_off_until = float("-inf")
-        #: A write found no space in the log: a flush may free what the log takes.
+        #: True if a write found no space for the translog. A flush may free some by trimming it.
         self.wants_space = False
-        #: How long opening took, and whether there was nothing to open.
+        #: How long opening took, and whether the copy was newly created.
         self.opening_s = 0.0
         self.was_created = False
-        #: When somebody searched last, or it was opened.
+        #: The time of the last search, or of opening.
         self.searched_at = clock.monotonic()
         self._sizes_checked_at = self.searched_at
         self.maintenance_lock = threading.Lock()
         self.write_lock = threading.Lock()
-        #: Number of the segment being written by a merge → the numbers of its sources. Under the maintenance lock.
+        #: The source segment numbers of each running merge, by the number of its output segment. Guarded by the
+        #: maintenance lock.
         self.merging: dict[int, frozenset[int]] = {}
-        #: Held while a small segment is made; the shards of a node share one. See :meth:`turn_for`.
+        #: Held while a small segment is built, and shared by all shards of a node. See :meth:`build_lock_for`.
         self.turn = threading.Lock()
         self.merges_ended = threading.Condition(self.maintenance_lock)
         self.tally = Tally()
@@ -190,22 +195,29 @@ class ShardCore:
 
     @property
     def buffered_bytes(self) -> int:
-        """Estimated bytes of rows in memory that are in no segment."""
+        """Return the estimated memory of the rows that are not in a segment yet."""
         state = self.state
         return state.active.buffered_bytes + (0 if state.frozen is None else state.frozen.buffered_bytes)
 
     @property
     def is_behind(self) -> bool:
-        """Whether the next search has to refresh first: one of another copy may have seen more."""
+        """Return True if the next search must refresh first, because a search on another copy may have seen newer
+        operations.
+        """
         return self.must_show > self.shown
 
     def note_term(self, first_seq_no: int, primary_term: int) -> None:
-        """An operation of this term is logged, or may be from now on."""
+        """Record in the term history that operations from ``first_seq_no`` on belong to ``primary_term``, if that term
+        is new.
+        """
         if not self.terms or self.terms[-1][1] != primary_term:
             self.terms = with_term(self.terms, first_seq_no, primary_term)
 
     def keep_deletes(self) -> None:
-        """Begin or stop keeping tombstones, as the definition says. Under the write lock."""
+        """Start or stop keeping tombstones, depending on whether the table is published or being resized.
+
+        Call under the write lock.
+        """
         definition = self.layout.definition
         is_wanted = definition.is_published or definition.running_resize is not None
         self.tombstones.keep(is_wanted=is_wanted, next_seq_no=self.max_seq_no + 1)
@@ -214,42 +226,56 @@ class ShardCore:
         return bytes.fromhex(self.clock.new_id().replace("-", ""))
 
     def turn_for(self, rows: int) -> AbstractContextManager[object]:
-        """What a thread that makes a segment of so many rows holds meanwhile. Nothing but files is waited for under it."""
+        """Return the lock to hold while building a segment of ``rows`` rows: the node-wide lock if it is small,
+        otherwise a no-op.
+
+        While holding it, wait for nothing but file I/O.
+        """
         return self.turn if rows <= limits.SMALL_SEGMENT_ROWS else nullcontext()
 
     def forget_columns(self, keys: set[object]) -> None:
+        """Evict the cached columns and column indexes of the segments with these keys."""
         for cache in (self.cache, self.cache.indexes):
             cache.drop(lambda key: key[0] in keys)
 
     # --- failure -----------------------------------------------------------------------------------------------------
 
     def fail(self, error: BaseException | str) -> None:
-        """No way back: the first reason stays."""
+        """Mark the copy as permanently failed. Only the first reason is kept."""
         if self.failure is None:
             self.failure = self.last_error = f"{self} failed: {error}"
 
     def damaged(self, error: SegmentDamaged) -> ShardFailed:
-        """What to raise when a read found that a segment's bytes have changed: the copy has failed."""
+        """Fail the copy because a read found a corrupt segment, and return the error for the caller to raise."""
         self.fail(error)
         return ShardFailed(str(self.failure))
 
     def raise_if_unusable(self) -> None:
-        """Raise ShardFailed, or StaleRouting: before rows are written, or read from files."""
+        """Raise ShardFailed or StaleRouting if the copy has failed, is closed or has truncated files.
+
+        Call before writing rows or reading files.
+        """
         self.raise_if_over()
         if self.clock.monotonic() - self._sizes_checked_at > limits.FILE_SIZES_FRESH_S:
             self.check_sizes()
 
     def raise_if_over(self) -> None:
-        """:meth:`raise_if_unusable` for what is only read from memory."""
+        """Raise ShardFailed or StaleRouting if the copy has failed or is closed.
+
+        Sufficient before reads from memory.
+        """
         if self.failure is not None:
             raise ShardFailed(self.failure)
         if self.is_closed:
             if not self.is_leading or self.layout.is_sealed:
-                raise StaleRouting(f"{self} does not lead any more")
+                raise StaleRouting(f"{self} is no longer the primary")
             raise ShardFailed(f"{self} is closed")
 
     def check_sizes(self) -> None:
-        """Raise ShardFailed if a file of a segment was cut: the system ends a process that reads its map beyond the end (SIGBUS)."""
+        """Raise ShardFailed if a segment file was truncated.
+
+        Reading its memory map past the end would kill the process (SIGBUS).
+        """
         self._sizes_checked_at = self.clock.monotonic()
         try:
             for live in self.state.segments:
@@ -258,18 +284,21 @@ class ShardCore:
             raise self.damaged(error) from error
 
     def refused(self, error: OSError) -> DiskFull:
-        """The error to raise when maintenance found the disk full."""
+        """Defer maintenance because it found the disk full, and return the DiskFull error to raise."""
         self.put_off(f"{self}: {error.strerror or error} ({self.directory})")
         return self._disk_full()
 
     def refused_write(self, error: OSError) -> DiskFull:
-        """The same for a write; maintenance is not put off by it, because it may free space."""
+        """Record that a write found the disk full, and return the DiskFull error to raise.
+
+        Maintenance continues, as it may free space.
+        """
         self.wants_space = True
         self.last_error = f"{self}: {error.strerror or error} ({self.directory})"
         return self._disk_full()
 
     def short_of_space(self, reason: str) -> DiskFull:
-        """The error to raise for what was asked and not begun."""
+        """Record that requested work was not started for lack of disk space, and return the DiskFull error to raise."""
         self.last_error = reason
         return self._disk_full()
 
@@ -279,7 +308,7 @@ class ShardCore:
         )
 
     def put_off(self, reason: str) -> None:
-        """Maintenance that nobody asked for waits a while before it tries again."""
+        """Record the reason and postpone background maintenance for ``limits.MAINTENANCE_RETRY_S``."""
         self.last_error = reason
         self.put_off_until = self.clock.monotonic() + limits.MAINTENANCE_RETRY_S
 
@@ -289,7 +318,11 @@ class ShardCore:
 
     @contextmanager
     def guarded(self) -> Iterator[None]:
-        """File work of which half is no state to go on from: any error fails the copy, but DiskFull passes."""
+        """Fail the copy if the enclosed file operations raise, because they may have left partial state.
+
+        A full disk, lagging replicas and a failed text index build only defer maintenance. The error is raised in every
+        case.
+        """
         try:
             yield
         except DiskFull:
@@ -303,7 +336,7 @@ class ShardCore:
             self.fail(error)
             raise ShardFailed(str(self.failure)) from error
         except TextIndexFailed as error:
-            # The rows are in buffer and translog, and nothing else is half done.
+            # The rows are still in the buffer and the translog, and nothing else is partly done.
             self.put_off(f"{self}: {error.message}")
             raise
         except BaseException as error:

@@ -1,8 +1,9 @@
-"""What becomes of each row of a write batch: the rules of versions, uniqueness and conflicts. Pure.
+"""Decides the outcome of each row of a write batch by the rules for versions, uniqueness and conflicts.
 
-In: the batch, where its ids are now, the next sequence number. Out: which rows are written, with which versions, which
-rows they replace, which were refused and why. Rows are decided in order, so a row sees the ones before it in its batch.
-Source: Elasticsearch 7 ``InternalEngine`` (plans for index and delete); an unknown row starts at version 1.
+The functions are pure. Given the current location of each id, they return which rows are written and with which
+versions, which rows these replace, and which are refused and why. Rows are decided in order, so each sees the earlier
+rows of its batch. A new id starts at version 1. Source: Elasticsearch 7 ``InternalEngine`` (plans for index and
+delete).
 """
 
 from __future__ import annotations
@@ -22,23 +23,26 @@ _REFUSALS: Final[tuple[Refusal, ...]] = ("duplicate", "duplicate", "conflict", "
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """``accepted``: rows of the batch that are written, in order; None is all of them."""
+    """The outcome of a write batch. ``accepted`` lists the rows to write in order, or is None if all are accepted."""
 
     accepted: Sequence[int] | None
     failures: Sequence[tuple[int, Refusal]]
-    #: Per row of the batch, 0 where refused.
+    #: The new version of each row of the batch, or 0 if the row is refused.
     versions: Sequence[int]
-    #: Existing rows that die by it.
+    #: The existing rows that the batch replaces or deletes.
     replaced: Sequence[tuple[Holder, Sequence[int]]]
-    #: Ordinals among the accepted rows that a later row of the same batch replaces.
+    #: Indexes into the accepted rows of those that a later row of the same batch replaces.
     replaced_in_batch: Sequence[int]
-    #: Every row is the first of its id.
+    #: True if no id of the batch existed before and none repeats.
     is_all_new: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class _Now:
-    """An id's row as the next row of the batch finds it; ``place`` is an ordinal if it is of this batch."""
+    """The current version of an id, as the next row of the batch sees it.
+
+    If the batch itself wrote that version, ``location`` is its index among the accepted rows.
+    """
 
     seq_no: int
     primary_term: int
@@ -47,14 +51,14 @@ class _Now:
 
 
 def decide_all_new(count: int) -> Decision:
-    """The decision when no id exists, none repeats and nothing is expected."""
+    """Return the decision for a batch whose ids are all new and distinct and that has no version conditions."""
     return Decision(None, (), [1] * count, (), (), is_all_new=True)
 
 
 def decide_apart(batch: WriteBatch, places: Places) -> Decision:
-    """The decision when no id repeats: each row for itself, so all together."""
+    """Decide a batch in which no id repeats. Its rows are independent, so they are decided with array operations."""
     exists = places.holder_of >= 0
-    #: Ordinals in ``_REFUSALS``, 0 for none.
+    #: Indexes into ``_REFUSALS``, or 0 for an accepted row.
     refused: np.ndarray = np.zeros(len(exists), dtype=np.int8)
     expected = None if batch.expected is None else _Expected.of(batch.expected)
     if batch.kind == "insert":
@@ -83,7 +87,7 @@ def decide_apart(batch: WriteBatch, places: Places) -> Decision:
 
 @dataclass(frozen=True, slots=True)
 class _Expected:
-    """What rows must have, per row of a batch."""
+    """The seq_no and primary term that each row of a batch expects to find (optimistic concurrency control)."""
 
     is_given: np.ndarray
     seq_nos: np.ndarray
@@ -92,16 +96,18 @@ class _Expected:
     @staticmethod
     def of(expected: Sequence[tuple[int, int] | None]) -> _Expected:
         pairs = np.array([(-1, -1) if pair is None else pair for pair in expected], dtype=np.int64).reshape(-1, 2)
-        # Sequence numbers begin at 0.
+        # Valid sequence numbers are never negative.
         return _Expected(pairs[:, 0] >= 0, pairs[:, 0], pairs[:, 1])
 
     def are_met(self, positions: np.ndarray, seq_nos: np.ndarray, primary_terms: np.ndarray) -> np.ndarray:
+        """Return a mask of the rows at ``positions`` that have no version condition or whose condition holds."""
         is_same = (self.seq_nos[positions] == seq_nos) & (self.primary_terms[positions] == primary_terms)
         is_met: np.ndarray = ~self.is_given[positions] | is_same
         return is_met
 
 
 def decide(batch: WriteBatch, places: Mapping[str, Place], first_seq_no: int) -> Decision:
+    """Decide a batch row by row, given the current location of each existing id. Handles repeated ids."""
     accepted: list[int] = []
     failures: list[tuple[int, Refusal]] = []
     versions = [0] * len(batch.ids)
@@ -131,10 +137,12 @@ def decide(batch: WriteBatch, places: Mapping[str, Place], first_seq_no: int) ->
 
 
 def _existing(place: Place | None) -> _Now | None:
+    """Return the version of the stored row at a location, or None if there is no location."""
     return None if place is None else _Now(*row_head(place), place)
 
 
 def _refusal(batch: WriteBatch, row: int, now: _Now | None) -> Refusal | None:
+    """Return the reason to refuse a row given the current version of its id, or None to accept it."""
     expected = None if batch.expected is None else batch.expected[row]
     if now is None:
         return "missing" if batch.kind == "delete" or expected is not None else None

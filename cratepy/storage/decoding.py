@@ -1,9 +1,9 @@
-"""From a piece's bytes to Arrow arrays and to single cells; the inverse of :mod:`cratepy.storage.encoding`.
+"""Decodes column chunks into Arrow arrays and single cells; the inverse of :mod:`cratepy.storage.encoding`.
 
-In: a piece, its bytes (checked, decompressed), rows and type. Out: an array at rest (:func:`decode`), texts as views in
-flight (:func:`decode_views`: the characters stay where they are), or a function row → value (:func:`piece_reader`) that
-decodes its row only. PLAIN numbers and the characters of texts are read in place; frames and dictionaries of numbers are
-widened, 1 to 2 values a ns.
+The input bytes are already verified and decompressed. :func:`decode` returns an array in storage representation,
+:func:`decode_views` returns strings as views, and :func:`chunk_reader` returns a function that decodes one row. PLAIN
+numbers and string data are read in place. Frame-of-reference and dictionary numbers are widened at 1 to 2 values per
+ns.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from cratepy.storage.encoding import (
 
 _HEAD_CHARS: Final = KEY_CHARS - TAIL_CHARS
 _LETTERS: Final = np.frombuffer(ALPHABET, np.uint8)
-#: The two characters of 12 bits, as they lie in memory.
+#: The two base64url characters for each 12-bit value, in memory order.
 _PAIRS: Final = np.stack([np.repeat(_LETTERS, 64), np.tile(_LETTERS, 64)], axis=1).copy().view(np.uint16).ravel()
 _URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
-#: Format of :meth:`memoryview.cast` for unsigned numbers of so many bytes.
+#: The :meth:`memoryview.cast` format for unsigned integers of each byte width.
 _FORMATS: Final[dict[int, Any]] = {1: "B", 2: "H", 4: "I", 8: "Q"}
 
 
 def decode(piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType) -> pa.Array:
-    """The array at rest. Not for SAME, which needs another column."""
+    """Decode a column chunk to an array in storage representation. Does not handle SAME, which needs another column."""
     parts = Parts(data)
     if piece.encoding is Encoding.NULL:
         return pa.nulls(rows, at_rest)
@@ -72,7 +72,10 @@ def decode(piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType) -> pa
 
 
 def decode_views(piece: Piece, data: pa.Buffer, rows: int) -> tuple[pa.Array, int]:
-    """A text column as ``string_view``, and the bytes of memory it adds to ``data``."""
+    """Decode a string chunk to a ``string_view`` array.
+
+    Also return how many bytes it allocates in addition to ``data``.
+    """
     if piece.encoding is Encoding.DICTIONARY:
         parts = Parts(data)
         validity = parts.validity(piece, rows)
@@ -88,6 +91,7 @@ def decode_views(piece: Piece, data: pa.Buffer, rows: int) -> tuple[pa.Array, in
 
 
 def _numbers(piece: Piece, parts: Parts, rows: int, dtype: np.dtype[Any]) -> np.ndarray:
+    """Decode the values of a SEQUENCE, DICTIONARY or FRAME chunk of fixed-width numbers."""
     if piece.encoding is Encoding.SEQUENCE:
         sequence: np.ndarray = np.arange(rows, dtype=np.int64) * piece.step + piece.base
         return sequence.astype(dtype)
@@ -100,7 +104,7 @@ def _numbers(piece: Piece, parts: Parts, rows: int, dtype: np.dtype[Any]) -> np.
     if not piece.step:
         if not piece.width:
             return np.full(rows, piece.base, dtype)
-        # The sum fits in the type, so it may be made in it.
+        # The result fits in the type, so the addition cannot overflow.
         numbers = parts.unsigned(rows, piece.width).astype(dtype)
         numbers += dtype.type(piece.base)
         return numbers
@@ -111,6 +115,7 @@ def _numbers(piece: Piece, parts: Parts, rows: int, dtype: np.dtype[Any]) -> np.
 
 
 def _add_bases(numbers: np.ndarray, bases: np.ndarray) -> np.ndarray:
+    """Add each group's base to its ``GROUP_ROWS`` numbers, in place, and return the numbers."""
     whole = len(numbers) // GROUP_ROWS
     numbers[: whole * GROUP_ROWS].reshape(whole, GROUP_ROWS).__iadd__(bases[:whole, None])
     if whole < len(bases):
@@ -119,7 +124,7 @@ def _add_bases(numbers: np.ndarray, bases: np.ndarray) -> np.ndarray:
 
 
 def _offsets(piece: Piece, parts: Parts, rows: int) -> np.ndarray:
-    """int32, where each text begins, and the end."""
+    """Decode the start offset of each string in a PLAIN chunk, followed by the end offset (int32)."""
     if piece.width == 0:
         return np.arange(rows + 1, dtype=np.int32) * np.int32(piece.step)
     if piece.width == 4:
@@ -129,20 +134,24 @@ def _offsets(piece: Piece, parts: Parts, rows: int) -> np.ndarray:
 
 
 def dictionary_of(piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType) -> pa.Array:
-    """The values that a DICTIONARY lists."""
+    """Return the distinct values of a DICTIONARY chunk."""
     parts = Parts(data)
     parts.validity(piece, rows)
     return indices_and_values(piece, parts, rows, at_rest)[1]
 
 
 def indices_and_values(piece: Piece, parts: Parts, rows: int, at_rest: pa.DataType) -> tuple[np.ndarray, pa.Array]:
-    """Of a DICTIONARY whose validity was read: the index of each row, and the distinct values."""
+    """Read the dictionary index of each row and the distinct values of a DICTIONARY chunk.
+
+    The validity bitmap must already be consumed.
+    """
     indices = parts.unsigned(rows, piece.width) if piece.width else np.zeros(rows, np.uint8)
     offsets = [parts.take(4 * (piece.count + 1))] if at_rest == pa.string() else []
     return indices, pa.Array.from_buffers(at_rest, piece.count, [None, *offsets, parts.rest()], 0)
 
 
 def _keys(piece: Piece, parts: Parts, rows: int) -> pa.Array:
+    """Decode a KEYS chunk into an array of generated ids."""
     indices = parts.unsigned(rows, piece.width) if piece.width else np.zeros(rows, np.uint8)
     bases = parts.array(-(-rows // GROUP_ROWS), np.int64)
     tails = _add_bases(parts.unsigned(rows, piece.step).astype(np.int64), bases)
@@ -162,7 +171,10 @@ def _keys(piece: Piece, parts: Parts, rows: int) -> pa.Array:
 def piece_reader(
     piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType, data_type: DataType
 ) -> CellReader | None:
-    """A function row → SQL value that reads in place, or None if the array must be decoded for it. Not for SAME."""
+    """Return a function that reads one row's SQL value in place, or None if the whole chunk must be decoded.
+
+    Does not handle SAME.
+    """
     encoding = piece.encoding
     if encoding is Encoding.NULL:
         return _read_null
@@ -192,10 +204,12 @@ def _read_null(row: int) -> None:
 
 
 def _view(parts: Parts, count: int, width: int) -> memoryview:
+    """Read the next ``count`` unsigned integers of ``width`` bytes as a memoryview, without copying."""
     return memoryview(parts.take(count * width)).cast("B").cast(_FORMATS[width])
 
 
 def _number_reader(piece: Piece, parts: Parts, rows: int, data_type: DataType) -> CellReader:
+    """Return a cell reader for a SEQUENCE or FRAME chunk."""
     base, step, factor = piece.base, piece.step, MS_PER_DAY if data_type.kind == "date" else 1
     if piece.encoding is Encoding.SEQUENCE:
         return lambda row: (base + step * row) * factor
@@ -228,7 +242,10 @@ def _dictionary_reader(piece: Piece, parts: Parts, rows: int, at_rest: pa.DataTy
 
 
 def _text_reader(piece: Piece, parts: Parts, rows: int, *, is_json: bool) -> CellReader:
-    """One function per kind of offsets: a call more is a third of the time."""
+    """Return a cell reader for a PLAIN string chunk.
+
+    Each offset width has its own function, as an extra call would cost a third of the time.
+    """
     read: CellReader
     if piece.width == 0:
         length = piece.step
@@ -255,6 +272,7 @@ def _text_reader(piece: Piece, parts: Parts, rows: int, *, is_json: bool) -> Cel
 
 
 def _key_reader(piece: Piece, parts: Parts, rows: int) -> CellReader:
+    """Return a cell reader for a KEYS chunk of generated ids."""
     indices = _view(parts, rows, piece.width) if piece.width else bytes(rows)
     bases = memoryview(parts.take(-(-rows // GROUP_ROWS) * 8)).cast("B").cast("q")
     near = _view(parts, rows, piece.step)

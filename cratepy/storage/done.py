@@ -1,7 +1,8 @@
-"""The named operations that a shard copy has in its log: a write that is repeated after its primary was lost must not be done twice.
+"""Remembers the outcome of recent write requests, so that a write retried after the loss of its primary is not applied
+twice.
 
-In: operations, as they are done here. Out: the outcome of one that is known, in the words of its first answer; or
-that it may have been forgotten. A copy knows those that were done while it was open, and the last so many of them.
+A shard copy knows only the requests applied since it was opened, up to a limit. For a known request it returns the
+original result. For an unknown one it can say whether the request may have been forgotten.
 """
 
 from __future__ import annotations
@@ -26,16 +27,19 @@ class _Done:
 
 
 class DoneOperations:
-    """See the module. Under the copy's write lock, but for ``may_lack``."""
+    """The deduplication table of a shard copy, keyed by request id.
+
+    All methods but ``may_have_forgotten`` need the write lock.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._known: OrderedDict[str, _Done] = OrderedDict()
-        #: Operations that were done before this moment may be missing.
+        #: Requests applied before this time may be missing from the table.
         self._forgotten_until = float("-inf")
 
     def forget(self) -> None:
-        """There are operations in the copy that were never seen here."""
+        """Clear the table and record that it is incomplete, because the copy contains operations that it never saw."""
         self._known.clear()
         self._forgotten_until = self._clock.monotonic()
 
@@ -49,7 +53,7 @@ class DoneOperations:
         versions: Sequence[int] | int = 1,
         refused: Sequence[tuple[int, Refusal]] = (),
     ) -> None:
-        """An operation of so many rows was done, beside those that were refused."""
+        """Record the outcome of a request that wrote ``count`` rows, not counting the refused ones."""
         self._known[operation] = _Done(first_seq_no, primary_term, count, versions, refused, self._clock.monotonic())
         if len(self._known) > limits.WRITE_OPERATIONS_REMEMBERED:
             self._forgotten_until = self._known.popitem(last=False)[1].at
@@ -58,7 +62,10 @@ class DoneOperations:
         return operation in self._known
 
     def find(self, operation: str, *, position: int) -> WriteResult | None:
-        """The outcome; ``position``: what has to be durable before it is told again."""
+        """Return the original result of a request, or None if it is unknown.
+
+        ``position`` is the translog position that must be durable before the result is acknowledged again.
+        """
         done = self._known.get(operation)
         if done is None:
             return None
@@ -68,5 +75,5 @@ class DoneOperations:
         return WriteResult(position, done.refused, done.first_seq_no, versions, done.primary_term)
 
     def may_lack(self, operation: str, *, since: float) -> bool:
-        """Whether it is unknown here, but may have been done and forgotten, if it was sent first at this time."""
+        """Return True if a request first sent at ``since`` is unknown, but may have been applied and then forgotten."""
         return operation not in self._known and since <= self._forgotten_until

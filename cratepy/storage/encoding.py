@@ -1,18 +1,19 @@
-"""Encodings: how one column of one block is laid out as bytes. Documented byte by byte in docs/architecture/storage.md.
+"""Encodes one column of one block (a column chunk) as bytes. docs/architecture/storage.md documents the exact format.
 
-In: an array at rest. Out: a :class:`Piece`'s description and its bytes; and back. Chosen per block by measuring: whatever
-is smallest and can still be read row by row without decoding the block. Nothing here knows files or compression.
+For each block, the encoder picks the smallest encoding that can still be read row by row without decoding the block.
+This module knows nothing about files or compression.
 
-    NULL        nothing: all values are NULL
-    FRAME       integers as base + a narrow unsigned integer; with ``step`` 64 each 64 rows have a base of their own
-    SEQUENCE    nothing: base + step · row (sequence numbers)
-    DICTIONARY  distinct values, and for each row which one it is
-    PLAIN       Arrow's own buffers; the offsets of texts are narrower
-    ARROW       an Arrow IPC message: lists, decimals, intervals
-    SAME        nothing: the text of another column (``_id`` of a table with one key column)
-    KEYS        fixed-length texts that end in 48 bits of base64url (generated ids): few heads, tails as integers
+  NULL        no bytes: all values are NULL
+  FRAME       frame of reference: base + a narrow unsigned integer; with ``step`` 64, one base per 64 rows
+  SEQUENCE    no bytes: base + step · row (for sequence numbers)
+  DICTIONARY  the distinct values, and an index into them for each row
+  PLAIN       Arrow's own buffers, with narrower string offsets
+  ARROW       an Arrow IPC message, for lists, decimals and intervals
+  SAME        no bytes: another column as a string (``_id`` of a table with one key column)
+  KEYS        generated ids: a dictionary of prefixes, and the last 48 bits of base64url as integers
 
-Source: frame of reference and dictionaries as in Parquet, Lucene's doc values, DuckDB; the group of 64 rows is ours.
+Source: frame of reference and dictionaries as in Parquet, Lucene's doc values and DuckDB. The groups of 64 rows are our
+own.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ from cratepy.model import compute as pc
 from cratepy.storage.integer_texts import integers_of
 from cratepy.storage.operations import Scalar
 
-#: Rows with a base (integers) or an anchor (offsets of texts) in common.
+#: The number of rows that share a base (integers) or an anchor (string offsets).
 GROUP_ROWS: Final = 64
-#: Characters of generated ids, and of those the ones that count.
+#: The length of a generated id, and of its counter suffix, in characters.
 KEY_CHARS: Final = 20
 TAIL_CHARS: Final = 8
-#: An encoding with an indirection must save a quarter.
+#: An encoding that adds an indirection must save at least a quarter of the size.
 _WORTH: Final = 0.75
 _SAMPLE_ROWS: Final = 1_024
 _DICTIONARY_VALUES_MAX: Final = 65_536
@@ -54,39 +55,42 @@ class Encoding(IntEnum):
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True):
-    """One column of one block, as ``meta`` describes it. What base, step, width and count mean is the encoding's."""
+    """The metadata of one column of one block, as stored in the ``meta`` file.
+
+    The meaning of ``base``, ``step``, ``width`` and ``count`` depends on the encoding.
+    """
 
     encoding: Encoding
     null_count: int
-    #: See :mod:`cratepy.storage.statistics`.
+    #: The min/max statistics; see :mod:`cratepy.storage.statistics`.
     minimum: Scalar
     maximum: Scalar
     base: int = 0
     step: int = 0
-    #: Bytes of an index, a difference or an offset; 0: there are none, they would all be the same.
+    #: The byte width of each index, difference or offset. 0 if none are stored because they would all be equal.
     width: int = 0
-    #: Values of a dictionary, heads of KEYS.
+    #: The number of dictionary values, or of KEYS prefixes.
     count: int = 0
     #: The column that SAME refers to.
     source: str = ""
-    #: Where the bytes are in ``columns``, how many, and their crc32c.
+    #: The offset of the bytes in the ``columns`` file, their size and their crc32c.
     offset: int = 0
     size: int = 0
     checksum: int = 0
-    #: Bytes after decompression (zstd); 0: they are not compressed.
+    #: The size after zstd decompression, or 0 if the bytes are not compressed.
     raw_size: int = 0
-    #: See :mod:`cratepy.storage.sketches`. Earlier versions wrote none, and pass over it.
+    #: The distinct-count sketch; see :mod:`cratepy.storage.sketches`. Earlier versions do not write it and ignore it.
     sketch: bytes = b""
 
 
 class Body:
-    """Parts of a piece's bytes, each at a multiple of 8."""
+    """Builds the bytes of a column chunk from sections, each aligned to 8 bytes."""
 
     def __init__(self) -> None:
         self._parts: list[Any] = []
 
     def add(self, data: Any) -> None:
-        """An array is copied by :meth:`bytes` only."""
+        """Append bytes or an array as the next section. An array is not copied until :meth:`bytes` is called."""
         size = len(data) if isinstance(data, bytes) else data.nbytes
         self._parts.append(data if isinstance(data, bytes) else np.ascontiguousarray(data))
         self._parts.append(bytes(-size % 8))
@@ -96,13 +100,14 @@ class Body:
 
 
 class Parts:
-    """Reads the parts of a body again, in order, without a copy."""
+    """Reads the aligned sections of a column chunk in order, without copying."""
 
     def __init__(self, data: pa.Buffer) -> None:
         self._data = data
         self._at = 0
 
     def take(self, size: int) -> pa.Buffer:
+        """Return the next section of ``size`` bytes and skip its padding."""
         found = self._data.slice(self._at, size)
         assert found.size == size, "the checksum was right, so the bytes are there"
         self._at += size + -size % 8
@@ -118,11 +123,12 @@ class Parts:
         return self._data.slice(self._at)
 
     def validity(self, piece: Piece, rows: int) -> pa.Buffer | None:
+        """Read the validity bitmap, or return None if the chunk has no NULLs."""
         return self.take((rows + 7) // 8) if piece.null_count else None
 
 
 def is_fixed(arrow_type: pa.DataType) -> bool:
-    """Whether values are of 1, 2, 4 or 8 bytes."""
+    """Return True for integer, floating-point, timestamp and date types, whose values take 1, 2, 4 or 8 bytes."""
     return bool(
         pa.types.is_integer(arrow_type)
         or pa.types.is_floating(arrow_type)
@@ -137,9 +143,9 @@ def is_fixed(arrow_type: pa.DataType) -> bool:
 def encode(
     array: pa.Array, minimum: Scalar, maximum: Scalar, *, is_id: bool = False, key: tuple[str, pa.Array] | None = None
 ) -> tuple[Piece, bytes]:
-    """The smallest piece for a column of a block; offset, size and checksum are the writer's to add.
+    """Encode one column of a block in its smallest encoding, and return the metadata and the bytes.
 
-    ``key``: the column that ``_id`` may be the text of.
+    The segment writer fills in offset, size and checksum. ``key`` is the column whose string form may equal ``_id``.
     """
     rows, nulls, arrow_type = len(array), array.null_count, array.type
     head = Piece(Encoding.NULL, nulls, minimum, maximum)
@@ -168,11 +174,12 @@ def encode(
 
 
 def _with(piece: Piece, **changes: Any) -> Piece:
+    """Return a copy of the chunk metadata with the given fields changed."""
     return msgspec.structs.replace(piece, **changes)
 
 
 def _bits(booleans: pa.Array) -> np.ndarray:
-    """A bit per value of an array without NULLs; those behind the last are 0."""
+    """Pack a boolean array without NULLs into one bit per value, padded with zeros."""
     rows, first = len(booleans), booleans.offset
     if first % 8 or rows % 8:
         return np.packbits(booleans.to_numpy(zero_copy_only=False), bitorder="little")
@@ -180,7 +187,10 @@ def _bits(booleans: pa.Array) -> np.ndarray:
 
 
 def _valid(body: Body, array: pa.Array) -> np.ndarray | None:
-    """Add the validity bitmap if there are NULLs; booleans per row then."""
+    """If the array has NULLs, append its validity bitmap to ``body`` and return the validity of each row.
+
+    Otherwise return None.
+    """
     if not array.null_count:
         return None
     valid: np.ndarray = array.is_valid().to_numpy(zero_copy_only=False)
@@ -197,7 +207,7 @@ def _encode_fixed(array: pa.Array, head: Piece) -> tuple[Piece, bytes]:
     body = Body()
     valid = _valid(body, array)
     if valid is not None:
-        # Whatever lies below a NULL must not make the frame wider.
+        # The arbitrary value stored under a NULL must not widen the frame.
         values = np.where(valid, values, values[int(valid.argmax())])
     if pa.types.is_floating(array.type):
         piece, size = _with(head, encoding=Encoding.PLAIN, width=width), rows * width
@@ -229,7 +239,7 @@ def _integer_type(width: int) -> pa.DataType:
 
 
 def _step(values: np.ndarray) -> int:
-    """The constant, non-zero distance of neighbours, or 0."""
+    """Return the constant difference between consecutive values, or 0 if there is none."""
     if len(values) < 2:
         return 0
     first, second, last = int(values[0]), int(values[1]), int(values[-1])
@@ -240,12 +250,15 @@ def _step(values: np.ndarray) -> int:
 
 
 def _width_of(span: int) -> int:
-    """Bytes that hold 0 to ``span``."""
+    """Return the byte width (0, 1, 2, 4 or 8) needed for integers from 0 to ``span``."""
     return 0 if span == 0 else 1 if span < 1 << 8 else 2 if span < 1 << 16 else 4 if span < 1 << 32 else 8
 
 
 def _frame(values: np.ndarray, low: int, high: int, head: Piece) -> tuple[Piece, np.ndarray | None, int]:
-    """The best frame or PLAIN, its groups' bases, its bytes."""
+    """Choose frame-of-reference or PLAIN encoding for integers.
+
+    Return the metadata, any per-group bases, and the size in bytes.
+    """
     rows, width = len(values), values.dtype.itemsize
     frame = _width_of(high - low)
     piece, bases, size = _with(head, encoding=Encoding.PLAIN, width=width), None, rows * width
@@ -255,7 +268,7 @@ def _frame(values: np.ndarray, low: int, high: int, head: Piece) -> tuple[Piece,
     if frame >= 2 and rows >= 2 * GROUP_ROWS and _width_of(int(first.max()) - int(first.min())) < frame:
         starts = np.arange(0, rows, GROUP_ROWS)
         lows, highs = np.minimum.reduceat(values, starts).astype(np.int64), np.maximum.reduceat(values, starts)
-        # Modulo 2⁶⁴ the difference is right even if it does not fit in a signed number.
+        # Modulo 2⁶⁴ the difference is correct even if it overflows a signed integer.
         grouped = _width_of(int((highs.astype(np.int64) - lows).view(np.uint64).max()))
         if rows * grouped + lows.nbytes <= size * _WORTH:
             piece = _with(head, encoding=Encoding.FRAME, step=GROUP_ROWS, width=grouped)
@@ -264,11 +277,12 @@ def _frame(values: np.ndarray, low: int, high: int, head: Piece) -> tuple[Piece,
 
 
 def _add_frame(body: Body, values: np.ndarray, piece: Piece, bases: np.ndarray | None) -> None:
+    """Append the per-group bases, if any, and each value's difference from its base to ``body``."""
     if bases is not None:
         body.add(bases)
     if not piece.width:
         return
-    # Modulo 2 to the width of the values, differences are right and fit.
+    # In unsigned arithmetic of the values' width, the differences are correct and cannot overflow.
     unsigned: np.ndarray = values.view(_UNSIGNED[values.dtype.itemsize])
     lows: np.ndarray = np.asarray(piece.base if bases is None else bases, dtype=np.int64).astype(unsigned.dtype)
     differences = unsigned - (lows if bases is None else np.repeat(lows, GROUP_ROWS)[: len(values)])
@@ -276,7 +290,9 @@ def _add_frame(body: Body, values: np.ndarray, piece: Piece, bases: np.ndarray |
 
 
 def _dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
-    """Index per row (NULL: 0), distinct values, bytes of an index; None if there are too many of them."""
+    """Return the index of each row (0 for NULL), the distinct values and the index width, or None if there are too many
+    values.
+    """
     encoded = array.dictionary_encode()
     distinct = encoded.dictionary
     if not 0 < len(distinct) <= _DICTIONARY_VALUES_MAX:
@@ -286,7 +302,9 @@ def _dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
 
 
 def _dictionary_of_few(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
-    """The same of texts and bytes, unless samples show that values hardly ever repeat."""
+    """Dictionary-encode strings or bytes like :func:`_build_dictionary`, but return None early if samples show few
+    repeats.
+    """
     if len(array) > 2 * _SAMPLE_ROWS:
         step = len(array) // _SAMPLE_ROWS
         spread = array.take(pa.array(np.arange(0, len(array), step)))
@@ -299,27 +317,30 @@ def _dictionary_of_few(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | No
 
 
 def _samples(values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Rows from everywhere, which show few values; and neighbours, which show values that repeat for a while."""
+    """Return two samples: evenly spread rows, which reveal low cardinality, and consecutive rows, which reveal local
+    repeats.
+    """
     middle = len(values) // 2
     return values[:: len(values) // _SAMPLE_ROWS], values[middle : middle + _SAMPLE_ROWS]
 
 
 def _is_diverse(sample: np.ndarray) -> bool:
+    """Return True if more than three quarters of the sample's values are distinct."""
     ordered = np.sort(sample)
     return int(np.count_nonzero(ordered[1:] != ordered[:-1])) + 1 > len(sample) * _WORTH
 
 
-# --- texts -----------------------------------------------------------------------------------------------------------
+# --- strings ---
 
 
 def _offsets(array: pa.Array) -> np.ndarray:
-    """Where each text begins, and the end; from 0."""
+    """Return the start offset of each string followed by the end offset, relative to the first string."""
     offsets = np.frombuffer(array.buffers()[1], np.int32, len(array) + 1, array.offset * 4)
     return offsets - offsets[0]
 
 
 def _data(array: pa.Array) -> np.ndarray:
-    """The bytes of all texts, not copied."""
+    """Return the bytes of all strings without copying."""
     _, offsets, data = array.buffers()
     first, last = np.frombuffer(offsets, np.int32, len(array) + 1, array.offset * 4)[[0, -1]].tolist()
     return np.frombuffer(b"" if data is None else data.slice(first, last - first), np.uint8)
@@ -329,7 +350,7 @@ def _encode_text(array: pa.Array, head: Piece) -> tuple[Piece, bytes]:
     body = Body()
     valid = _valid(body, array)
     if valid is not None:
-        # A text below a NULL would be kept otherwise.
+        # Otherwise the bytes hidden under a NULL would be stored.
         array = array.fill_null("")
     offsets, data = _offsets(array), _data(array)
     rows = len(array)
@@ -362,7 +383,7 @@ def _encode_text(array: pa.Array, head: Piece) -> tuple[Piece, bytes]:
 
 
 def _group_spans(offsets: np.ndarray) -> int:
-    """The longest distance of an offset from its group's anchor."""
+    """Return the largest distance between a string offset and the anchor of its group."""
     anchors: np.ndarray = np.repeat(offsets[::GROUP_ROWS], GROUP_ROWS)[: len(offsets)]
     return int((offsets - anchors).max())
 
@@ -371,7 +392,7 @@ def _group_spans(offsets: np.ndarray) -> int:
 
 
 def _is_text_of(texts: pa.Array, key: pa.Array) -> bool:
-    """Whether a column's values, as text, are these texts."""
+    """Return True if ``texts`` equals the values of the ``key`` column converted to strings."""
     if key.null_count or texts.null_count:
         return False
     if pa.types.is_timestamp(key.type):
@@ -383,7 +404,7 @@ def _is_text_of(texts: pa.Array, key: pa.Array) -> bool:
 
 
 def _encode_keys(array: pa.Array, head: Piece) -> tuple[Piece, bytes] | None:
-    """Generated ids, or None if some are of another kind."""
+    """Encode generated ids as KEYS, or return None if the strings do not fit that encoding."""
     if array.null_count or not bool((np.diff(_offsets(array)) == KEY_CHARS).all()):
         return None
     data = _data(array)

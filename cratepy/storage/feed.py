@@ -1,6 +1,6 @@
-"""The end of a shard's log in memory, for replicas that keep up: they log an operation while it is being synced here.
+"""Keeps the tail of a shard's translog in memory for replicas that are caught up.
 
-In: each record as it is logged. Out: frames of those behind a sequence number.
+Those replicas can then log an operation while the primary is still syncing it.
 """
 
 from __future__ import annotations
@@ -16,11 +16,14 @@ from cratepy.storage.records import encode_schema
 
 
 class LogFeed:
-    """See the module. Safe on all threads. What does not fit ``LOG_FEED_BYTES_MAX`` is forgotten, oldest first."""
+    """A thread-safe buffer of recent translog records.
+
+    The oldest are dropped when it exceeds ``LOG_FEED_BYTES_MAX``.
+    """
 
     def __init__(self, *, after: int) -> None:
         self._lock = threading.Lock()
-        #: The last operation that it does not have.
+        #: The feed holds the operations after this seq_no.
         self._after = after
         self._ends: list[int] = []
         self._records: list[tuple[int, pa.Schema | None, bytes]] = []
@@ -28,7 +31,7 @@ class LogFeed:
         self._schemas: dict[int, tuple[pa.Schema, bytes]] = {}
 
     def add(self, last_seq_no: int, ordinal: int, schema: pa.Schema | None, record: bytes) -> None:
-        """The next record of the log."""
+        """Append the next translog record."""
         with self._lock:
             self._ends.append(last_seq_no)
             self._records.append((ordinal, schema, record))
@@ -37,21 +40,26 @@ class LogFeed:
                 self._forget(max(1, len(self._ends) // 2))
 
     def forget(self, seq_no: int) -> None:
-        """Nobody asks for this operation and those before it any more."""
+        """Drop the records up to and including ``seq_no``, which no replica needs any more."""
         with self._lock:
             self._forget(bisect.bisect_right(self._ends, seq_no))
 
     def _forget(self, count: int) -> None:
+        """Drop the oldest ``count`` records. The caller holds the lock."""
         if count:
             self._after = self._ends[count - 1]
             self._bytes -= sum(len(record) for _, _, record in self._records[:count])
             del self._ends[:count], self._records[:count]
 
     def read(self, after: int, bytes_max: int) -> Frame | None:
-        """The operations behind this one, at least one record however big; None: there are none. Raises HistoryTrimmed."""
+        """Return the operations after seq_no ``after``, or None if there are none. Returns at least one record, however
+        large.
+
+        Raises HistoryTrimmed if they were already dropped.
+        """
         with self._lock:
             if after < self._after:
-                raise HistoryTrimmed(f"the feed begins behind operation {self._after}")
+                raise HistoryTrimmed(f"the log feed only holds operations after {self._after}")
             first = end = bisect.bisect_right(self._ends, after)
             schemas: dict[int, bytes] = {}
             used: dict[int, pa.Schema] = {}
@@ -59,7 +67,7 @@ class LogFeed:
             while end < len(self._ends) and size < bytes_max:
                 ordinal, schema, record = self._records[end]
                 if schema is not None and used.setdefault(ordinal, schema) is not schema:
-                    break  # A new translog numbers its schemas anew.
+                    break  # Schema ordinals restart in each translog generation.
                 if schema is not None and ordinal not in schemas:
                     schemas[ordinal] = self._schema_record(ordinal, schema)
                 size += len(record)
@@ -71,6 +79,7 @@ class LogFeed:
             )
 
     def _schema_record(self, ordinal: int, schema: pa.Schema) -> bytes:
+        """Return the encoded translog record for a schema, cached by ordinal."""
         known = self._schemas.get(ordinal)
         if known is None or known[0] is not schema:
             known = self._schemas[ordinal] = (schema, encode_schema(ordinal, schema))

@@ -1,12 +1,11 @@
-"""The disk as storage sees it: the one seam below every durable operation.
+"""Defines the file system interface that every durable operation goes through, and its real implementation.
 
-In: paths, bytes. Out: bytes, maps, ``OSError``. Everything that must survive a power cut goes through a
-:class:`FileSystem`, so that a simulated disk can be put below (tests) and the order *write, sync file, rename, sync
-directory* can be checked at each step. A file here is append-only, as all of storage is; only a torn tail is cut off.
+Tests substitute a simulated disk for :class:`FileSystem` to check the order *write, sync file, rename, sync directory*
+at each step. Files are append-only; only a torn tail is truncated.
 
-An error of ``sync`` is final: the kernel may have dropped the dirty pages, so a second ``sync`` that succeeds proves
-nothing (PostgreSQL's "fsyncgate"). Callers fail the shard and never retry. An error of ``write`` is, too, unless it says
-that there is no space (:func:`is_disk_full`): then nothing that was promised is touched.
+A ``sync`` error is final. The kernel may have dropped the dirty pages, so a later successful ``sync`` proves nothing
+(PostgreSQL's "fsyncgate"). Callers fail the shard and never retry. A ``write`` error is final too, unless the disk is
+full (:func:`is_disk_full`), which leaves acknowledged data intact.
 """
 
 from __future__ import annotations
@@ -27,107 +26,117 @@ from cratepy.storage.background_files import file_work
 
 T = TypeVar("T")
 
-#: What file systems, kernels and sandboxes answer that do not know reservations (fallocate(2)).
+#: The errors with which file systems, kernels and sandboxes report that they do not support fallocate(2).
 _KNOWS_NO_RESERVATION: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENODEV, errno.EPERM})
-#: What the process or the system answers when no more files can be open.
+#: The errors that mean the process or the system has run out of file descriptors.
 _NO_DESCRIPTOR: Final = frozenset({errno.EMFILE, errno.ENFILE})
-#: Zeros written at once where space cannot be reserved otherwise.
+#: The block of zeros that is written to preallocate space by hand.
 _ZEROS: Final = bytes(64 * limits.KIB)
-#: Smaller files are freed by whoever removes them.
+#: Files smaller than this are freed synchronously when they are unlinked.
 _BIG_BYTES: Final = 4 * limits.MIB
-#: What a write is refused with where there is no space, and the opening of a file where no more can be open.
+#: The errors that mean there is no disk space or no file descriptor left.
 FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG}) | _NO_DESCRIPTOR
 
 
 class SyncFailed(OSError):
-    """What ``sync`` and ``sync_directory`` raise, whatever the reason: no space, too, is final there."""
+    """An error from ``sync`` or ``sync_directory``. It is always final, even if the cause is a full disk."""
 
 
 def is_disk_full(error: OSError) -> bool:
-    """Whether there was no space, or no file descriptor: nothing is wrong with the files, and it may be tried again later."""
+    """Return True if the error means no space or no file descriptors.
+
+    The files are intact, and the operation may be retried.
+    """
     return error.errno in FULL and not isinstance(error, SyncFailed)
 
 
 class AppendFile(Protocol):
-    """A file open for appending. Not thread-safe, except that ``sync`` may run beside ``write``."""
+    """A file open for appending. Not thread-safe, except that ``sync`` may run concurrently with ``write``."""
 
     def write(self, data: bytes | memoryview | pa.Buffer) -> None:
-        """Append all of it, to the cache of the operating system only."""
+        """Append all of ``data`` to the page cache, without syncing."""
 
     def sync(self) -> None:
         """Make everything written before the call durable. Raises SyncFailed."""
 
     def reserve(self, size: int, *, is_written: bool = False) -> bool:
-        """Make the file ``size`` bytes long, zeros after what was written, which goes on where it was.
+        """Preallocate the file to ``size`` bytes of zeros without moving the write position. Return False if that is
+        not possible.
 
-        A ``sync`` of writes into reserved space has no new size to record, which is all of its cost but the data. A wish
-        only: False if the disk cannot reserve it, and ``write`` says what is wrong. ``is_written`` writes the zeros now,
-        so that a later ``sync`` has no new block to record either.
+        Syncing writes to preallocated space need not record a new file size, which is the main cost of a sync apart
+        from the data. This is best effort; a later ``write`` reports any real problem. With ``is_written`` the zeros
+        are written now, so later syncs need not record new blocks either.
         """
 
     def truncate(self, size: int) -> None:
-        """Cut the file off at ``size``, where writing goes on; durable after the next ``sync``."""
+        """Truncate the file to ``size`` and continue writing there. The change is durable after the next ``sync``."""
 
     def close(self) -> None: ...
 
 
 class FileSystem(Protocol):
-    """Files and directories. A new, renamed or removed name is durable only after ``sync_directory`` of its parent."""
+    """The interface to files and directories.
+
+    Creating, renaming or removing a name is durable only after ``sync_directory`` of its parent.
+    """
 
     def create(self, path: Path) -> AppendFile:
-        """Open a new file; an existing one is emptied."""
+        """Create a file for appending, truncating any existing one."""
 
     def append(self, path: Path, *, at: int | None = None) -> AppendFile:
-        """Open a file to go on at its end, or at a place before it: what follows is reserved space."""
+        """Open a file to append at its end, or at offset ``at`` if the rest is preallocated space."""
 
     def read(self, path: Path) -> bytes: ...
 
     def map(self, path: Path) -> pa.Buffer:
-        """The file's bytes without a copy; they stay readable after the file is unlinked."""
+        """Memory-map the file. The bytes stay readable after it is unlinked."""
 
     def chunks(self, path: Path, size: int) -> Iterator[bytes]:
-        """The file's bytes in pieces of at most ``size``, read from the disk: what the disk cannot read is an OSError."""
+        """Read the file in chunks of at most ``size`` bytes.
+
+        Unlike with a memory map, an unreadable disk raises OSError.
+        """
 
     def size(self, path: Path) -> int: ...
 
     def exists(self, path: Path) -> bool: ...
 
     def names(self, directory: Path) -> list[str]:
-        """Sorted names in a directory."""
+        """Return the sorted names in a directory."""
 
     def real_path(self, path: Path) -> Path | None:
-        """Where the operating system has this path, for libraries that open files themselves; None: nowhere."""
+        """Return the operating system's path, for libraries that open files themselves, or None if there is none."""
 
     def make_directory(self, path: Path, *, is_synced: bool = True) -> None:
-        """Make it, and its missing parents; each parent that got a new name is synced, if that is wanted now."""
+        """Create a directory and its missing parents. With ``is_synced``, sync the parent of each new directory."""
 
     def sync_directory(self, path: Path) -> None:
-        """Raises SyncFailed."""
+        """Make the directory's entries durable. Raises SyncFailed."""
 
     def space(self, path: Path) -> tuple[int, int]:
-        """Bytes that are free and bytes in all on the disk of a path; a quota may allow less."""
+        """Return the free and total bytes of the disk that holds ``path``. A quota may allow less."""
 
     def begin_writing(self, path: Path) -> None:
-        """Have the disk begin to take what was written, as ``sync`` comes soon. A wish only; it promises nothing."""
+        """Hint that the file's write-back should start now, because a ``sync`` will follow. Guarantees nothing."""
 
     def rename(self, source: Path, target: Path) -> None: ...
 
     def unlink(self, path: Path) -> None: ...
 
     def remove_tree(self, path: Path) -> None:
-        """Remove a directory and all below; gone already is fine."""
+        """Remove a directory recursively. Do nothing if it does not exist."""
 
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
-#: Not every C library has the name with 64; without it, offsets have 64 bits anyway.
+#: Not every C library has ``fallocate64``. Those without it use 64-bit offsets anyway.
 _fallocate: Final[Any] = getattr(_libc, "fallocate64", None) or getattr(_libc, "fallocate", None)
 
 
 def _allocate(descriptor: int, size: int) -> bool:
-    """Give a file this size, and blocks for all of it; False: this is not known here, and nothing was done.
+    """Preallocate ``size`` bytes with fallocate(2). Return False, having done nothing, if it is not supported.
 
-    ``os.posix_fallocate`` would hide that: glibc then touches every block instead, which needs a file that is open for
-    reading, and fails with EBADF where it is not.
+    ``os.posix_fallocate`` would hide the lack of support: glibc then touches every block instead, which fails with
+    EBADF unless the file is open for reading.
     """
     if _fallocate is None:
         return False
@@ -141,7 +150,9 @@ def _allocate(descriptor: int, size: int) -> bool:
 
 
 def _patiently(open_it: Callable[[], T]) -> T:
-    """What it gives; if the process or the system has no file descriptor left, wait a while for one."""
+    """Call ``open_it`` and return its result, retrying with backoff for a limited time while no file descriptor is
+    available.
+    """
     pause_s = limits.DESCRIPTOR_WAIT_FIRST_S
     while True:
         try:
@@ -162,7 +173,7 @@ class _RealFile:
 
     def __init__(self, descriptor: int, end: int) -> None:
         self._descriptor = descriptor
-        #: Where the next write goes; reserved space may follow.
+        #: The offset of the next write. Preallocated space may follow it.
         self._end = end
 
     def write(self, data: bytes | memoryview | pa.Buffer) -> None:
@@ -171,7 +182,7 @@ class _RealFile:
         self._end += written
         if written == total:
             return
-        # A short write is legal (a signal, a full disk); what is left fails loudly if the disk is full.
+        # A short write is legal (a signal, a full disk). If the disk is full, writing the rest raises.
         rest = memoryview(data)[written:]
         while len(rest):
             written = os.pwrite(self._descriptor, rest, self._end)
@@ -192,13 +203,14 @@ class _RealFile:
         except OSError as error:
             if error.errno not in FULL:
                 raise
-            # ext4 keeps what it found before there was no more: all that was free, and others need it more.
+            # A failed fallocate on ext4 keeps all the free space that it found. Give that back, as other files need it
+            # more.
             os.ftruncate(self._descriptor, self._end)
             return False
         return is_reserved or is_written
 
     def _write_zeros(self, size: int) -> None:
-        """From the end of what was written on; :attr:`_end` stays there."""
+        """Write zeros from the write position up to ``size``, without moving the write position."""
         at = self._end
         while at < size:
             at += os.pwrite(self._descriptor, _ZEROS[: size - at], at)
@@ -212,7 +224,7 @@ class _RealFile:
 
 
 class RealFileSystem:
-    """The operating system's files."""
+    """The :class:`FileSystem` implementation that uses the operating system's files."""
 
     def create(self, path: Path) -> AppendFile:
         return _RealFile(_opened(path, os.O_CREAT | os.O_TRUNC | os.O_WRONLY), 0)
@@ -264,7 +276,7 @@ class RealFileSystem:
         except OSError as error:
             if error.errno not in _NO_DESCRIPTOR:
                 raise
-            # What was renamed or made may be lost in a power cut: that is no state to go on from.
+            # Without the sync, a rename or new file could be lost in a power cut, so it is not safe to continue.
             raise SyncFailed(error.errno, error.strerror, str(path)) from error
         try:
             os.fsync(descriptor)
@@ -299,7 +311,7 @@ class RealFileSystem:
                 self.remove_tree(Path(entry.path))
             else:
                 self._unlink_if_there(Path(entry.path))
-        # Somebody else may remove the same.
+        # Another thread may be removing the same directory.
         with contextlib.suppress(FileNotFoundError):
             os.rmdir(path)
 
@@ -309,11 +321,14 @@ class RealFileSystem:
 
     @staticmethod
     def _kept(path: Path) -> int | None:
-        """A descriptor that keeps the bytes of a big file until it is closed: the name goes at once, they go meanwhile."""
+        """Open a large file before it is unlinked, so that its blocks are freed later, on close.
+
+        Return None for a small file or on error.
+        """
         try:
             if os.lstat(path).st_size < _BIG_BYTES:
                 return None
             return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
         except OSError:
-            # Whatever it is, ``unlink`` will say it, or it does not matter to it.
+            # If the error matters, ``unlink`` will report it.
             return None

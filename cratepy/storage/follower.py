@@ -1,11 +1,11 @@
-"""A replica's side of a shard copy: what the primary decided is logged at once, and done when every complete copy has it.
+"""Implements the replica side of a shard copy: logs the primary's operations immediately and applies them at the global
+checkpoint.
 
-In: frames of the primary's log (:mod:`cratepy.storage.frames`), and up to which operation all complete copies have them. Out: the
-same rows as on the primary. An operation that some complete copy lacks may still be taken back, by a primary that never saw it,
-so until then it is in the log only: no reader, segment or text index has to forget anything.
+An operation above the global checkpoint can still be rolled back by a new primary that never saw it. Until then it is
+only in the translog, so no reader, segment or text index ever has to undo anything.
 
-When a copy meets another primary, its log is compared with the lineage of that one's. Operations that the new primary does not have
-are cut off; if one of them was already done, the copy is of no use and gets files instead (:class:`Diverged`).
+When a replica gets a new primary, it compares its translog with that primary's term history and discards the operations
+that the primary lacks. If one of them was already applied, the copy needs file-based recovery (:class:`Diverged`).
 """
 
 from __future__ import annotations
@@ -25,46 +25,54 @@ _READ_BYTES = 1 << 20
 
 
 class Diverged(Exception):
-    """The copy has done operations that its primary does not have, or lacks some that nobody keeps."""
+    """The copy has applied operations that its primary does not have, or lacks operations that are no longer in any
+    log.
+    """
 
 
 class OutOfOrder(Exception):
-    """The frame is not the next one: the primary has to ask again how far the copy is."""
+    """The log batch is not the next one expected. The primary must ask for the replica's local checkpoint again."""
 
 
 @dataclass(frozen=True, slots=True)
 class Following:
-    """Whom a copy follows: the operations of the primary, and up to which of them every complete copy has them."""
+    """What a replica knows about its primary: the primary term history and the global checkpoint."""
 
     lineage: Lineage
     confirmed: int
 
     def has_confirmed(self, seq_no: int, primary_term: int) -> bool:
-        """Whether an operation of the log here is one that will never be taken back."""
+        """Return True if the operation is in the primary's history and at or below the global checkpoint, so it is
+        never rolled back.
+        """
         return seq_no <= self.confirmed and self.lineage.has(seq_no, primary_term)
 
 
 class ShardFollower:
-    """See the module. Safe on all threads."""
+    """Logs and applies the primary's operations on a replica. Thread-safe."""
 
     def __init__(self, core: ShardCore, writer: ShardWriter, flush: Callable[[], None]) -> None:
         self._core = core
         self._writer = writer
         self._flush = flush
         self._decoder = FrameDecoder()
-        #: Up to here a primary said that all complete copies have the operations. Files may bring some that they lack.
+        #: The highest global checkpoint that a primary has reported. File-based recovery can bring operations above it.
         self._known_confirmed = -1
-        #: Logged and not done, in order.
+        #: The operations that are logged but not yet applied, in order.
         self._waiting: deque[LoggedOperation] = deque()
         core.on_roll = self._log_waiting
 
     @property
     def last_seq_no(self) -> int:
-        """The last operation that was logged here."""
+        """Return the seq_no of the last operation logged on this copy."""
         return self._waiting[-1].last_seq_no if self._waiting else self._core.max_seq_no
 
     def load(self, following: Following) -> None:
-        """Take what the log has behind the operations that were done while it was replayed; the rest of it is another primary's."""
+        """Queue the logged operations that replay did not apply, and discard those that are not in the primary's
+        history.
+
+        Raises Diverged if an applied operation is not in that history.
+        """
         core = self._core
         if not following.lineage.has(core.max_seq_no, term_of(core.terms, core.max_seq_no)):
             raise Diverged(f"{core} has operation {core.max_seq_no} of another primary")
@@ -81,9 +89,10 @@ class ShardFollower:
             self._flush()
 
     def follow(self, following: Following, *, primary_term: int) -> int:
-        """Go on under this primary, another one or the same; returns the last operation that both have.
+        """Start following a primary, new or unchanged, and return the last seq_no that both copies have.
 
-        Raises StaleRouting (a newer one is known), Diverged. For a worker thread: what is cut off costs a flush.
+        Raises StaleRouting if a newer primary is known, and Diverged. Call on a worker thread, because discarding
+        operations requires a flush.
         """
         core, lineage = self._core, following.lineage
         with core.write_lock:
@@ -104,11 +113,13 @@ class ShardFollower:
         return last_seq_no
 
     def take(self, frame: Frame | None, *, primary_term: int, confirmed: int, shown: int = -1) -> int:
-        """Log the operations; returns the position in the log that has to be durable before the primary is told.
+        """Log a batch of the primary's operations and apply those up to the global checkpoint.
 
-        ``confirmed``: the last operation that every complete copy has; ``shown``: the last one that searches of the primary see,
-        so searches here have to see it, too. Raises StaleRouting: the sender is no longer the primary;
-        OutOfOrder; then nothing was taken. Raises ShardFailed and DiskFull.
+        Return the translog position that must be durable before acknowledging. ``visible_seq_no`` is the last operation
+        visible to searches on the primary, which searches here must see too.
+
+        Raises StaleRouting if the sender is no longer the primary, or OutOfOrder; in both cases nothing is logged. Also
+        raises ShardFailed and DiskFull.
         """
         taken = [] if frame is None else self._decoder.operations(frame)
         core = self._core
@@ -126,32 +137,38 @@ class ShardFollower:
             return core.log.position
 
     def _begin_term(self, primary_term: int) -> None:
+        """Adopt the sender's primary term. Raise StaleRouting if it is outdated or this copy is the primary."""
         core = self._core
         if primary_term < core.primary_term or core.is_leading:
             raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
         core.primary_term = primary_term
 
     def _hear(self, confirmed: int) -> None:
+        """Record a global checkpoint reported by the primary, and whether it covers all applied operations."""
         self._known_confirmed = max(self._known_confirmed, confirmed)
         self._core.is_certain = self._known_confirmed >= self._core.max_seq_no
 
     def _log_waiting(self) -> None:
-        """A flush removes older translogs and covers only what was done."""
+        """Write the unapplied operations to the new translog generation.
+
+        A flush removes older generations and covers only applied operations.
+        """
         for operation in self._waiting:
             self._writer.log_again(operation)
         if self._waiting:
             self._core.log.sync()
 
     def _confirm(self, seq_no: int) -> None:
+        """Apply the logged operations up to ``seq_no`` to the write buffer."""
         while self._waiting and self._waiting[0].last_seq_no <= seq_no:
             operation = self._waiting.popleft()
             ids, rows = operation.decoded()
             self._writer.write_again(operation.header, ids, rows, len(operation.body))
 
     def lead(self, primary_term: int) -> int:
-        """Be the primary from now on. What is only logged is done: this copy is complete, so nobody can have confirmed more.
+        """Promote this replica to primary, apply all logged operations, and return the last known global checkpoint.
 
-        Returns up to which operation all complete copies are known to have them.
+        The copy is in sync, so no operation beyond its log can have been acknowledged.
         """
         core = self._core
         with core.write_lock:

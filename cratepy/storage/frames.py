@@ -1,7 +1,7 @@
-"""Pieces of a shard's log on their way to another copy: records with the schemas they refer to, complete in themselves.
+"""Defines the self-contained batches of translog records that a primary sends to its replicas.
 
-In: records as the log has them. Out: the same on the other node, taken apart as far as that needs it: what is only logged there is not
-decoded.
+A batch carries the schemas that its records refer to. The receiver parses the headers and does not decode the rows
+until it applies them.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from cratepy.storage.schemas import KnownSchemas
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):
-    """Consecutive operations as the log has them."""
+    """Consecutive operations, encoded as they are in the translog."""
 
     first_seq_no: int
-    #: The last operation of each record.
+    #: The last seq_no of each record.
     ends: list[int]
-    #: Of the records' schemas: the ordinal they use, and the schema's own record.
+    #: The schema record for each schema ordinal that the records use.
     schemas: dict[int, bytes]
     records: list[bytes]
 
@@ -33,12 +33,12 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HistoryTrimmed(Exception):
-    """The log does not go back as far as asked."""
+    """The log no longer contains the requested operations."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoggedOperation:
-    """A record of another copy's log: rows that were written together, or deletes."""
+    """One record from another copy's translog: rows that were written together, or deletes."""
 
     header: RecordHeader
     last_seq_no: int
@@ -46,7 +46,7 @@ class LoggedOperation:
     body: bytes | memoryview
 
     def decoded(self) -> tuple[Sequence[str], pa.RecordBatch | PlainRow | None]:
-        """Ids, and rows if there are any."""
+        """Decode the record into its ids and its rows. The rows are None for a delete."""
         ids: Sequence[str] = self.header.ids
         if self.schema is None:
             return ids, None
@@ -57,12 +57,13 @@ class LoggedOperation:
 
 
 class FrameDecoder:
-    """Takes frames apart. Equal schemas are one object, so that they are told apart by identity."""
+    """Parses log batches. Equal schemas are decoded to the same object, so they can be compared by identity."""
 
     def __init__(self) -> None:
         self._schemas = KnownSchemas()
 
     def operations(self, frame: Frame) -> list[LoggedOperation]:
+        """Parse the records of a log batch, leaving their rows encoded."""
         schemas = {
             ordinal: self._schemas.decode(bytes(decode_record(record)[1])) for ordinal, record in frame.schemas.items()
         }

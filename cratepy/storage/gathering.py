@@ -1,9 +1,9 @@
-"""Numbers of many rows of a segment at once, whatever blocks they are in: one numpy gather per column, not one per block.
+"""Reads a numeric column for many rows of a segment with one numpy take across all blocks.
 
-In: the pieces of a numeric column, the map they are in, rows as (block, place in it). Out: their values, or None if a piece
-must be decompressed or decoded as a whole; then the caller reads cell by cell. A thousand keys of a big table are a
-few rows in each of its blocks, where even making an array costs more than reading the rows one by one. Encodings: see
-:mod:`cratepy.storage.encoding`; checksums are the blocks' to compare, before anything is read here.
+A thousand keys of a large table hit only a few rows in each block, where even creating an array per block costs more
+than reading the rows one by one. If a column chunk must be decompressed first, the result is None and the caller reads
+cell by cell. The blocks must verify their checksums before anything is read here. See :mod:`cratepy.storage.encoding`
+for the encodings.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ import pyarrow as pa
 from cratepy.records import dataclass
 from cratepy.storage.encoding import GROUP_ROWS, Encoding, Piece, is_fixed
 
-#: How the value of a row comes about; with the bytes of a number and, for dictionaries, of an index.
+#: The methods of computing a row's value. Each is paired with the byte width of a number or a dictionary index.
 _LINEAR, _FRAME, _GROUPS, _VALUES, _DICTIONARY, _BITS = range(6)
 _Way = tuple[int, int]
-#: Instead of the place of a validity bitmap.
+#: Special values for the offset of a validity bitmap.
 _NO_NULLS: Final = -1
 _ALL_NULL: Final = -2
 _UNSIGNED: Final[dict[int, str]] = {1: "u1", 2: "u2", 4: "u4", 8: "u8"}
@@ -28,7 +28,7 @@ _UNSIGNED: Final[dict[int, str]] = {1: "u1", 2: "u2", 4: "u4", 8: "u8"}
 
 @dataclass(frozen=True, slots=True)
 class Located:
-    """Rows of a segment, ascending: the block of each and its place there (int64)."""
+    """Rows of a segment in ascending order, as the block index and the position in that block of each (int64)."""
 
     blocks: np.ndarray
     at: np.ndarray
@@ -38,7 +38,10 @@ class Located:
 
 
 class NumberColumn:
-    """A column of integers, floats, timestamps, dates or booleans. Immutable; the map's pages are read as asked for."""
+    """Random access to a segment's column of integers, floats, timestamps, dates or booleans.
+
+    Immutable; pages are read on demand.
+    """
 
     __slots__ = (
         "_base",
@@ -55,13 +58,14 @@ class NumberColumn:
     )
 
     def __init__(self, data: pa.Buffer, pieces: Sequence[tuple[Piece, int]], at_rest: pa.DataType) -> None:
-        """``pieces`` with the rows of each."""
+        """Prepare the column from the mapped file and the (column chunk, row count) of each block."""
         self._data = data
         self._bytes = np.frombuffer(data, np.uint8)
         self._is_bool = pa.types.is_boolean(at_rest)
         kind = "f" if pa.types.is_floating(at_rest) else "i"
         self._dtype = np.dtype(np.int64 if self._is_bool else f"{kind}{at_rest.bit_width // 8}")
-        #: Of each block: its way (place in ``_ways``, or -1: there is none), and what that needs; places are in bytes.
+        #: Per block: its read method (an index into ``_methods``, or -1 if it has none) and that method's parameters.
+        #: Offsets are in bytes.
         self._ways: list[_Way] = []
         self._way, self._valid_at, self._base, self._step, self._x_at, self._bases_at = (
             np.array(numbers, dtype=np.int64)
@@ -70,9 +74,13 @@ class NumberColumn:
 
     @staticmethod
     def knows(at_rest: pa.DataType) -> bool:
+        """Return True if columns of this Arrow type can be read by this class."""
         return is_fixed(at_rest) or pa.types.is_boolean(at_rest)
 
     def _described(self, piece: Piece, rows: int) -> tuple[int, int, int, int, int, int]:
+        """Return a chunk's read parameters: method index, validity offset, base, step, data offset, and offset of bases
+        or dictionary.
+        """
         if piece.encoding is Encoding.NULL:
             return self._numbered((_LINEAR, 0)), _ALL_NULL, 0, 0, 0, 0
         if piece.raw_size:
@@ -95,6 +103,7 @@ class NumberColumn:
         return self._numbered(way), valid_at, piece.base, piece.step, at, bases_at
 
     def _numbered(self, way: _Way) -> int:
+        """Return the index of a read method in ``_methods``, adding it if it is new."""
         if way not in self._ways:
             self._ways.append(way)
         return self._ways.index(way)
@@ -102,7 +111,9 @@ class NumberColumn:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def numbers(self, rows: Located) -> np.ndarray | None:
-        """int64, or float64; whatever is below a NULL, too. None: some block cannot be read in place."""
+        """Return the rows' raw values as int64 or float64, ignoring NULLs, or None if a block cannot be
+        read in place.
+        """
         ways = self._way[rows.blocks]
         if len(ways) and (ways == ways[0]).all():
             return None if ways[0] < 0 else self._read(self._ways[ways[0]], rows)
@@ -115,7 +126,9 @@ class NumberColumn:
         return result
 
     def values(self, rows: Located, *, factor: int) -> list[Any] | None:
-        """As SQL values; numbers times ``factor``."""
+        """Return the rows' SQL values, with numbers multiplied by ``factor``, or None if a block cannot be read in
+        place.
+        """
         numbers = self.numbers(rows)
         if numbers is None:
             return None
@@ -130,6 +143,7 @@ class NumberColumn:
         return values
 
     def _read(self, way: _Way, rows: Located) -> np.ndarray:
+        """Return the raw values of rows whose blocks all use the same read method."""
         kind, width = way
         blocks, at = rows.blocks, rows.at
         if kind == _LINEAR:
@@ -150,7 +164,9 @@ class NumberColumn:
         return self._words(self._dtype, self._bases_at[blocks], near)
 
     def _words(self, dtype: Any, first: np.ndarray, at: Any) -> np.ndarray:
-        """Numbers at these places (bytes, multiples of 8) of the map, and so many further on; int64 or float64."""
+        """Read element ``at`` of the arrays that start at the 8-aligned byte offsets ``first`` of the file, as int64 or
+        float64.
+        """
         dtype = np.dtype(dtype)
         words = np.frombuffer(self._data, dtype, self._data.size // dtype.itemsize)
         chosen: np.ndarray = words[first // dtype.itemsize + at]
@@ -158,4 +174,5 @@ class NumberColumn:
 
 
 def _filled(size: int) -> int:
+    """Round a size up to a multiple of 8."""
     return size + -size % 8

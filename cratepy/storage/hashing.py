@@ -1,6 +1,6 @@
-"""The hash that rows are found by, and the checksum of bytes at rest; both are part of the file format.
+"""Computes id hashes (xxh3-64 of the UTF-8 bytes) and file checksums (crc32c). Both are part of the file format.
 
-In: ids. Out: xxh3-64 of their UTF-8 bytes, of which a segment keeps the upper half. In: bytes. Out: their crc32c.
+Segments store only the upper half of each id hash.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ from cratepy import limits
 from cratepy.storage.bulk_hashing import hash_array
 
 _hash = xxhash.xxh3_64_intdigest
-#: Bits of a hash that segments do not keep.
+#: The number of low bits of a hash that segments do not store.
 DROPPED_BITS: Final = 32
-#: From so many on a detour through Arrow is faster: 0.1 µs an id instead of 0.15, and 0.4 if the texts are not in the cache.
+#: From this many ids on, hashing through Arrow is faster: 0.1 µs per id instead of 0.15, or 0.4 if the strings are not
+#: in the CPU cache.
 _ARRAY_IDS_MIN: Final = 256
 _CHECKSUM_BYTES: Final = 256 * limits.KIB
 
@@ -30,19 +31,22 @@ def hash_id(id: str) -> int:
 
 
 def hash_ids(ids: Sequence[str]) -> np.ndarray:
-    """uint64 per id."""
+    """Return the xxh3-64 hash of each id (uint64)."""
     if len(ids) >= _ARRAY_IDS_MIN:
         return hash_array(pa.array(ids, pa.string()))
     return np.fromiter(map(_hash, map(str.encode, ids)), dtype=np.uint64, count=len(ids))
 
 
 def stored_hashes(hashes: np.ndarray) -> np.ndarray:
-    """The half that segments keep (uint32)."""
+    """Return the upper half of each hash, which is what segments store (uint32)."""
     return (hashes >> np.uint64(DROPPED_BITS)).astype(np.uint32)
 
 
 def checksum_of(data: pa.Buffer, checksum: int = 0) -> int:
-    """crc32c, going on from ``checksum``. In slices: google_crc32c keeps the interpreter's lock, and 256 MB at once take 0.2 s."""
+    """Return the crc32c of ``data``, continuing from ``checksum``.
+
+    The data is processed in slices, because google_crc32c holds the GIL and 256 MB would take 0.2 s.
+    """
     for start in range(0, data.size, _CHECKSUM_BYTES):
         checksum = google_crc32c.extend(checksum, data.slice(start, min(_CHECKSUM_BYTES, data.size - start)))
     return checksum

@@ -1,7 +1,6 @@
-"""A shard's log as replicas read it: the operations behind a sequence number.
+"""Reads the operations after a given seq_no from a shard's translog, as log batches for a replica.
 
-In: the log of an open copy. Out: frames of its records, in order. What was flushed and trimmed is no history any more: then a
-replica has to get the files.
+Operations that were flushed and trimmed cannot be read; the replica then needs file-based recovery.
 """
 
 from __future__ import annotations
@@ -17,10 +16,10 @@ from cratepy.storage.translog import HEADER_BYTES, PREFIX, TranslogReader, trans
 
 
 class LogCursor:
-    """A place in the translogs of an open copy. For one thread at a time."""
+    """A read position in the translog files of an open shard copy. Not thread-safe."""
 
     def __init__(self, files: FileSystem, directory: Path, log: ShardLog, *, after: int) -> None:
-        """``after``: the last operation that the reader has."""
+        """Position the cursor after the seq_no ``after``, the last operation that the reader has."""
         self._files = files
         self._directory = directory
         self._log = log
@@ -31,9 +30,10 @@ class LogCursor:
         self._schemas: dict[int, bytes] = {}
 
     def read(self, bytes_max: int) -> Frame | None:
-        """The next operations that are durable here, at least one record however big it is; None: there are no more yet.
+        """Return the next locally durable operations, or None if there are none yet. Returns at least one record,
+        however large.
 
-        Raises HistoryTrimmed.
+        Raises HistoryTrimmed if they are no longer in the translog.
         """
         while True:
             newest, durable = self._log.durable_end()
@@ -43,6 +43,9 @@ class LogCursor:
             self._generation, self._offset, self._schemas = self._generation + 1, HEADER_BYTES, {}
 
     def _read_generation(self, end: int | None, bytes_max: int) -> Frame | None:
+        """Return the next operations from the current translog file, reading no further than offset
+        ``end``, or None.
+        """
         path = self._directory / translog_name(self._generation)
         try:
             data = memoryview(self._files.map(path))
@@ -79,14 +82,19 @@ class LogCursor:
         return Frame(first_seq_no, ends, used, records) if records else None
 
     def _count(self, header: RecordHeader, body: bytes | memoryview) -> int:
-        """How many operations a record holds; one with many ids has them in its body."""
+        """Return the number of operations in a record.
+
+        A record of kind "rows" has its ids in the body, which must be decoded.
+        """
         if header.kind != "rows":
             return len(header.ids)
         return decode_rows(body, decode_schema(decode_record(self._schemas[header.schema])[1])).num_rows
 
 
 class LogReader:
-    """What a replica is sent: from memory if it keeps up, else from the translogs."""
+    """Reads the operations to send to one replica: from memory if it is caught up, otherwise from the
+    translog files.
+    """
 
     def __init__(self, files: FileSystem, directory: Path, log: ShardLog, feed: LogFeed, *, after: int) -> None:
         self._files = files
@@ -94,11 +102,14 @@ class LogReader:
         self._log = log
         self._feed = feed
         self._cursor: LogCursor | None = None
-        #: The last operation that was read.
+        #: The seq_no of the last operation that was read.
         self.after = after
 
     def read_now(self, bytes_max: int) -> Frame | None:
-        """The next operations; None: there are none. Raises HistoryTrimmed: :meth:`read` them, on a worker thread."""
+        """Return the next operations from memory, or None if there are none.
+
+        Raises HistoryTrimmed if they are no longer in memory; call :meth:`read` on a worker thread then.
+        """
         frame = self._feed.read(self.after, bytes_max)
         if frame is not None:
             self._cursor = None
@@ -106,7 +117,10 @@ class LogReader:
         return frame
 
     def read(self, bytes_max: int) -> Frame | None:
-        """The next operations from the translogs. Raises HistoryTrimmed: they are gone, the replica needs files. Raises OSError."""
+        """Return the next operations from the translog files, or None if there are none.
+
+        Raises HistoryTrimmed if they are gone and the replica needs file-based recovery. May raise OSError.
+        """
         if self._cursor is None:
             self._cursor = LogCursor(self._files, self._directory, self._log, after=self.after)
         frame = self._cursor.read(bytes_max)

@@ -1,17 +1,16 @@
-"""Which rows of a write buffer may have an id: a hash table that takes and answers thousands of ids at a time.
+"""Maps id hashes to the rows of a write buffer, with a hash table that inserts and probes thousands of ids at a time.
 
-In: hashes of ids and the numbers of their rows; rows are only added. Out: for a hash the newest row with it, and for a row
-the one before with the same hash; for many hashes, pairs. That a row has the id itself, and is not dead, is the caller's to
-check. A dict of texts took four times as long and eight times the memory for rows that come in big batches.
+Rows are only ever added. The caller must check that a returned row has the wanted id and is alive. For rows from large
+batches, a dict of strings took four times as long and eight times the memory.
 
-    table   u32 per slot: a row or EMPTY; a hash's slot is at its upper bits or after them, before the first EMPTY
-    hashes  u64 per row
-    older   u32 per row: the row before it with the same hash, or EMPTY; so an id that is replaced again and again has one
-            slot, and its newest row is found at once
+  slots   u32 per slot: a row or EMPTY; probing starts at the hash's upper bits and ends at the first EMPTY
+  hashes  u64 per row
+  older   u32 per row: the previous row with the same hash, or EMPTY; an id that is replaced repeatedly
+          therefore uses one slot, which holds its newest row
 
-One thread adds, any thread looks: a slot is written after the row's hash and ``older``, and a bigger table replaces the
-one before as a whole. Source: open addressing with linear probing (Knuth, TAOCP 3, 6.4, algorithm L); at most half of the
-slots are taken.
+One thread adds and any thread may read: a slot is written after the row's hash and ``older``, and a larger table
+replaces the old one atomically. At most half of the slots are used. Source: open addressing with linear probing (Knuth,
+TAOCP 3, 6.4, algorithm L).
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ from cratepy.records import dataclass
 
 _EMPTY: Final = 0xFFFFFFFF
 _FIRST_ROWS: Final = 16_384
-#: How much bigger the next table is.
+#: The factor by which the table grows.
 _GROWTH: Final = 4
-#: Slots per row at the least, when the table is full.
+#: The number of slots per row when the table is full.
 _SLOTS_PER_ROW: Final = 2
-#: The last few of many are looked at one by one: a round of numpy costs as much as a dozen slots.
+#: The last few hashes of a batch are probed one by one, because a numpy round costs as much as a dozen single probes.
 _FEW: Final = 12
-#: Memory of a row on average: its hash, the row before and its slots, half of the table being free for rows to come.
+#: The average memory per row (hash, link to the older row, slots), assuming that the table is half full.
 ROW_BYTES: Final = (8 + 4 + 4 * _SLOTS_PER_ROW) * _GROWTH // 2
 
 
@@ -40,11 +39,11 @@ class _Table:
     slots: np.ndarray
     hashes: np.ndarray
     older: np.ndarray
-    #: The same memory, for looking at single numbers: six times faster than through an array.
+    #: Views of the same memory. Reading a single number through them is six times faster than through numpy.
     slot_view: memoryview
     hash_view: memoryview
     older_view: memoryview
-    #: ``hash >> shift`` is the first slot.
+    #: Probing starts at slot ``hash >> shift``.
     shift: int
 
     @property
@@ -53,17 +52,17 @@ class _Table:
 
 
 class IdIndex:
-    """See the module."""
+    """An append-only hash table from id hashes to row numbers of a write buffer."""
 
     __slots__ = ("_table", "row_count")
 
     def __init__(self) -> None:
         self._table: _Table | None = None
-        #: Rows that were added.
+        #: The number of rows added.
         self.row_count = 0
 
     def add(self, first_row: int, hashes: np.ndarray) -> None:
-        """Add rows from ``first_row`` on, above all rows added before."""
+        """Add consecutive rows starting at ``first_row``, which must be higher than all rows added before."""
         end = first_row + len(hashes)
         table = self._table
         if table is None or end > table.rows_max:
@@ -75,6 +74,7 @@ class IdIndex:
 
     @staticmethod
     def _grown(old: _Table | None, rows: int) -> _Table:
+        """Return a new table with capacity for ``rows`` rows and the contents of ``old``."""
         rows_max = _FIRST_ROWS
         while rows_max < rows:
             rows_max *= _GROWTH
@@ -91,7 +91,7 @@ class IdIndex:
         return table
 
     def find(self, id_hash: int) -> Iterator[int]:
-        """Rows with the hash, newest first."""
+        """Yield the rows that have this hash, newest first."""
         table = self._table
         if table is None:
             return
@@ -106,7 +106,9 @@ class IdIndex:
             slot = slot + 1 & mask
 
     def find_many(self, hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """(places in ``hashes``, newest row with the hash) for those there are, both int64, in no order."""
+        """Return the indexes of the ``hashes`` that are present, and the newest row for each (both int64, in no
+        particular order).
+        """
         table = self._table
         nothing: np.ndarray = np.empty(0, dtype=np.int64)
         if table is None:
@@ -133,7 +135,7 @@ class IdIndex:
 
 
 def _insert(table: _Table, hashes: np.ndarray, rows: np.ndarray) -> None:
-    """``rows`` ascend, and are newer than those in the table."""
+    """Insert rows into the table. They must be ascending and newer than the rows already in it."""
     mask = np.int64(len(table.slots) - 1)
     slots = (hashes >> np.uint64(table.shift)).astype(np.int64)
     while len(rows):
@@ -144,7 +146,8 @@ def _insert(table: _Table, hashes: np.ndarray, rows: np.ndarray) -> None:
             _replace(table, slots[taken[is_same]], rows[taken[is_same]])
             taken = taken[~is_same]
         table.slots[slots[free]] = rows[free]
-        # Of several that wanted one free slot the last one got it: the newest. One of the same hash goes behind it.
+        # When several rows compete for a free slot, the last (newest) wins. A loser with the same hash is chained after
+        # it.
         lost = free[table.slots[slots[free]] != rows[free]]
         if len(lost):
             winners = table.slots[slots[lost]]
@@ -157,7 +160,7 @@ def _insert(table: _Table, hashes: np.ndarray, rows: np.ndarray) -> None:
 
 
 def _replace(table: _Table, slots: np.ndarray, rows: np.ndarray) -> None:
-    """Put rows, ascending, before the ones of the same hash that have the slots."""
+    """Put ascending rows at the head of their slots' chains, in front of the older rows with the same hash."""
     if len(np.unique(slots)) == len(slots):
         table.older[rows] = table.slots[slots]
         table.slots[slots] = rows
@@ -168,7 +171,7 @@ def _replace(table: _Table, slots: np.ndarray, rows: np.ndarray) -> None:
 
 
 def _put_behind(older: memoryview, row: int, newest: int) -> None:
-    """Into the rows of one hash, from newest to oldest."""
+    """Insert ``row`` into the chain that starts at ``newest``, keeping it ordered from newest to oldest."""
     while (behind := older[newest]) != _EMPTY and behind > row:
         newest = behind
     older[row] = behind

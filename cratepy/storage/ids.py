@@ -1,7 +1,7 @@
-"""The ids of a big batch as one Arrow array: from the caller through log and buffer into a segment without a text each.
+"""Keeps the ids of a large batch in one Arrow array, from the caller through the translog and buffer into a segment.
 
-In: texts, or an Arrow array of them. Out: a sequence of texts whose hashes are worked out once, all together. A Python
-string per id cost more than all else in a bulk insert: each is a cache miss whenever it is looked at.
+Their hashes are computed once, for the whole array. A Python string per id cost more than the rest of a bulk insert,
+because every access to one is a cache miss.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cratepy.storage.integer_texts import integers_of
 
 
 class IdArray(Sequence[str]):
-    """Immutable; ``array`` is of type string, without NULLs."""
+    """An immutable sequence of ids backed by an Arrow string array without NULLs."""
 
     __slots__ = ("_hashes", "_is_parsed", "_numbers", "_texts", "array")
 
@@ -52,7 +52,7 @@ class IdArray(Sequence[str]):
 
     @property
     def hashes(self) -> np.ndarray:
-        """xxh3-64 of each (uint64)."""
+        """Return the xxh3-64 hash of each id (uint64), computing them on first use."""
         if self._hashes is None:
             self._hashes = hash_array(self.array)
         return self._hashes
@@ -65,7 +65,7 @@ class IdArray(Sequence[str]):
 
     @property
     def numbers(self) -> np.ndarray | None:
-        """What the ids are the text of, if all are integers as this database writes them (int64); else None."""
+        """Return the ids as int64 if all are integers in canonical form, otherwise None."""
         if not self._is_parsed:
             self._numbers = integers_of(self.array)
             self._is_parsed = True
@@ -73,13 +73,13 @@ class IdArray(Sequence[str]):
 
     @property
     def has_repeats(self) -> bool:
-        """Whether an id may be there twice: certainly not if False."""
+        """Return True if two ids have the same hash, so an id may repeat. False means that all ids are distinct."""
         ordered = np.sort(self.hashes)
         return bool((ordered[1:] == ordered[:-1]).any())
 
     @property
     def known_hashes(self) -> np.ndarray | None:
-        """:attr:`hashes` if they were worked out, or are those of a slice whose were."""
+        """Return the hashes if they are already computed, otherwise None."""
         return self._hashes
 
     def take(self, positions: np.ndarray) -> IdArray:
@@ -88,7 +88,7 @@ class IdArray(Sequence[str]):
 
 
 def ids_at(ids: Sequence[str], positions: Sequence[int] | np.ndarray) -> Sequence[str]:
-    """Some of the ids, in the order of ``positions``."""
+    """Return the ids at ``positions``, in that order."""
     if isinstance(ids, IdArray):
         return ids.take(np.asarray(positions, dtype=np.int64))
     return [ids[position] for position in positions]

@@ -1,7 +1,8 @@
-"""The files of a copy that another node sends: what a flush had made there, taken in beside the place where the copy will be.
+"""Receives the files of a shard copy from the primary during file-based recovery.
 
-In: the manifest of the copy that leads, and its files in pieces. Out: a copy that opens as of that flush. Files that are there from an
-attempt before, whole and with the right checksum, are not asked for again. Nothing of what this node had goes before all is there.
+The files go into a staging directory next to the copy's final directory, and the result opens as of the primary's
+flush. Intact files from an earlier attempt are not requested again. The node's existing copy is removed only after all
+files have arrived.
 """
 
 from __future__ import annotations
@@ -22,13 +23,16 @@ from cratepy.storage.filesystem import AppendFile, FileSystem
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.segment import PREFIX, segment_name
 
-#: Ends the name of the directory that holds the files until all of them have arrived.
+#: The suffix of the staging directory, which holds the files until all of them have arrived.
 INCOMING_SUFFIX: Final = ".incoming"
 _CHUNK_BYTES: Final = 1 << 20
 
 
 def files_of(manifest: Manifest) -> Iterator[tuple[str, FileEntry]]:
-    """Names below the copy's directory, of all files but the manifest and the translogs."""
+    """Yield the relative path and entry of every file that the manifest lists.
+
+    This excludes the manifest itself and the translogs.
+    """
     for segment in manifest.segments:
         deletes = () if segment.deletes is None else (segment.deletes,)
         for entry in (*segment.files, *deletes):
@@ -38,13 +42,13 @@ def files_of(manifest: Manifest) -> Iterator[tuple[str, FileEntry]]:
 
 
 class _Arriving:
-    """A file of which pieces come."""
+    """A file that is being received, with its size and checksum so far."""
 
     def __init__(self, file: AppendFile) -> None:
         self.file: AppendFile | None = file
         self.size = 0
         self.checksum = 0
-        #: A file that is given up may still be written to.
+        #: A write may still be in progress when the transfer is abandoned.
         self.lock = threading.Lock()
 
     def close(self) -> None:
@@ -55,7 +59,10 @@ class _Arriving:
 
 
 class IncomingCopy:
-    """See the module. For worker threads; the pieces of one file come one after the other."""
+    """A shard copy whose files are being received.
+
+    Use it on worker threads; the chunks of each file must arrive in order.
+    """
 
     def __init__(self, files: FileSystem, directory: Path, manifest: Manifest, *, allocation_id: str) -> None:
         self._files = files
@@ -65,7 +72,7 @@ class IncomingCopy:
         self._entries = dict(files_of(manifest))
         for name in self._entries:
             if any(part in ("", ".", "..") for part in name.split("/")):
-                raise ShardFailed(f"{name!r} is no name of a shard's file")
+                raise ShardFailed(f"{name!r} is not a valid name for a shard file")
         self._arriving: dict[str, _Arriving] = {}
         self._is_closed = False
         #: Held while files or directories are created, so that none appears after :meth:`close` has returned.
@@ -75,20 +82,22 @@ class IncomingCopy:
     def _lock_unless_closed(self) -> Iterator[None]:
         with self._lock:
             if self._is_closed:
-                raise StaleRouting(f"{self._place} is not wanted any more")
+                raise StaleRouting(f"the file transfer into {self._place} was cancelled")
             yield
 
     @property
     def total(self) -> tuple[int, int]:
-        """Files of the copy, and their bytes."""
+        """Return the number of files in the copy and their total size in bytes."""
         return len(self._entries), sum(entry.size for entry in self._entries.values())
 
     def size(self, name: str) -> int:
-        """Bytes that a file will have."""
+        """Return the expected size of a file in bytes."""
         return self._entries[name].size
 
     def wanted(self) -> list[str]:
-        """The files that are not there, or not whole."""
+        """Prepare the staging directory, remove stray files from it, and return the names of the files that are missing
+        or incomplete.
+        """
         with self._lock_unless_closed():
             self._files.make_directory(self._place)
             known = set(self._files.names(self._place))
@@ -101,6 +110,7 @@ class IncomingCopy:
         return [name for name, entry in self._entries.items() if not self._is_whole(self._place / name, entry)]
 
     def _is_whole(self, path: Path, entry: FileEntry) -> bool:
+        """Return True if the file exists with the size and checksum of its manifest entry."""
         if not self._files.exists(path) or self._files.size(path) != entry.size:
             return False
         checksum = 0
@@ -109,7 +119,11 @@ class IncomingCopy:
         return checksum == entry.checksum
 
     def add(self, name: str, data: bytes) -> None:
-        """The next bytes of a file; several files may arrive side by side. Raises ShardFailed if it is not what the manifest says; OSError."""
+        """Append the next chunk to a file, and verify and sync the file once it is complete. Several files may arrive
+        concurrently.
+
+        Raises ShardFailed if the file does not match the manifest, and OSError.
+        """
         entry = self._entries[name]
         arriving = self._arriving.get(name)
         if arriving is None:
@@ -117,19 +131,21 @@ class IncomingCopy:
                 arriving = self._arriving.setdefault(name, _Arriving(self._files.create(self._place / name)))
         with arriving.lock:
             if arriving.file is None:
-                raise (StaleRouting if self._is_closed else ShardFailed)(f"{name} arrives for an attempt that is over")
+                raise (StaleRouting if self._is_closed else ShardFailed)(
+                    f"received a chunk of {name} after its transfer ended"
+                )
             arriving.file.write(data)
             arriving.size += len(data)
             arriving.checksum = google_crc32c.extend(arriving.checksum, data)
             if arriving.size < entry.size:
                 return
             if (arriving.size, arriving.checksum) != (entry.size, entry.checksum):
-                raise ShardFailed(f"{name} came with another checksum than it has where it was read")
+                raise ShardFailed(f"the checksum of the received file {name} differs from the checksum at its source")
             arriving.file.sync()
         arriving.close()
 
     def is_complete(self, name: str) -> bool:
-        """Whether all bytes of the file are there."""
+        """Return True if all bytes of the file have been received."""
         arriving = self._arriving.get(name)
         return arriving is not None and arriving.size == self._entries[name].size
 
@@ -141,12 +157,15 @@ class IncomingCopy:
             arriving.close()
 
     def abandon(self) -> None:
-        """Nobody goes on with what is there: its space is free again."""
+        """Cancel the transfer and delete the staging directory to free its space."""
         self.close()
         self._files.remove_tree(self._place)
 
     def finish(self, *, file_id: bytes) -> None:
-        """Put the copy in its place, durably; what was there goes. No copy may be open in it."""
+        """Durably move the received copy to its final directory, replacing any old copy.
+
+        The old copy must not be open.
+        """
         manifest, files = self._manifest, self._files
         with self._lock_unless_closed():
             for segment in manifest.segments:

@@ -1,8 +1,8 @@
-"""Texts that are integers, and which: the ids of tables whose key is a number, thousands at once.
+"""Parses an Arrow array of strings as integers, for the ids of tables with an integer key.
 
-In: an Arrow array of texts. Out: the numbers, if each text is exactly what this database writes for one ("7", never "007" or
-"+7"). Digits are added up column by column for texts of one length, 7 ns each; Arrow's own casts take 25 ns to parse and
-50 to write. A module of its own because ids are parsed to be compared and encoders ask whether a column repeats another.
+Only the canonical form is accepted ("7", never "007" or "+7"). Strings of equal length are parsed one digit column at a
+time, at 7 ns each; Arrow's casts take 25 ns to parse and 50 ns to format. It is used to compare ids, and by the encoder
+to detect that ``_id`` repeats another column.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ import pyarrow as pa
 
 from cratepy.model import compute as pc
 
-#: More might not fit in 64 bits.
+#: More digits might not fit in 64 bits.
 _DIGITS_MAX: Final = 18
 
 
 def integers_of(texts: pa.StringArray) -> np.ndarray | None:
-    """The numbers (int64); None if a text is no number as we write it. No NULLs."""
+    """Return the strings as int64, or None if any is not an integer in canonical form.
+
+    The array must not contain NULLs.
+    """
     assert texts.null_count == 0
     if not len(texts):
         return np.empty(0, dtype=np.int64)
@@ -48,12 +51,12 @@ def integers_of(texts: pa.StringArray) -> np.ndarray | None:
 
 
 def _is_number(text: str) -> bool:
-    # One text first: most ids that are no numbers are told by it.
+    # Checking one string first rules out most non-numeric ids.
     return text.removeprefix("-").isdigit()
 
 
 def _numbers(digits: np.ndarray) -> np.ndarray | None:
-    """Of rows of as many digits each; None if one begins with a zero and is none."""
+    """Convert a matrix of ASCII digits, one number per row, to int64. Return None if a number has a leading zero."""
     length = digits.shape[1]
     if length > 1 and bool((digits[:, 0] == ord("0")).any()):
         return None
@@ -61,12 +64,13 @@ def _numbers(digits: np.ndarray) -> np.ndarray | None:
     for place in range(1, length):
         numbers *= 10
         numbers += digits[:, place]
-    # What the characters have above their digits.
+    # Remove the ASCII offset of all digits in one step.
     numbers -= ord("0") * int("1" * length)
     return numbers
 
 
 def _by_casts(texts: pa.StringArray) -> np.ndarray | None:
+    """Parse the strings with Arrow's cast, and return None unless they format back to the same strings."""
     try:
         numbers = pc.cast(texts, pa.int64())
     except pa.ArrowInvalid:

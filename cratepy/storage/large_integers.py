@@ -11,7 +11,10 @@ from cratepy.storage.stored_subcolumns import shred
 
 
 def stores_large_integer(core: ShardCore, source: str) -> bool:
-    """Look at the write buffers and at the live rows of the segments. Most blocks answer by their statistics."""
+    """Return True if the write buffers or the live segment rows hold an integer beyond 2**53 in this column.
+
+    Most blocks are ruled out by their statistics.
+    """
     state, layout = core.state, core.layout
     leaf = layout.leaves.get(source)
     for buffer in (state.active, state.frozen):
@@ -27,8 +30,9 @@ def stores_large_integer(core: ShardCore, source: str) -> bool:
 
 
 def _may_be_large(block: LiveBlock, source: str) -> bool:
+    """Return True unless the block's statistics rule out an integer beyond 2**53 in the column."""
     piece = block.stored.described(source)
     if piece is None or piece.null_count == block.stored.row_count:
         return False
-    # Arrays have no bounds.
+    # Array columns have no min/max.
     return piece.minimum is None or has_large_integer([piece.minimum, piece.maximum])

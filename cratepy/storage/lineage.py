@@ -1,7 +1,7 @@
-"""Under which primary terms the operations of a shard copy were decided: what tells whether two copies have the same ones.
+"""Records which primary term produced each operation of a shard copy, to find the point where two copies diverge.
 
-A primary numbers its operations one after the other, and a replica logs them in that order. So of two copies all operations are
-the same up to the last one that has the same sequence number *and* the same primary term in both, and none behind it.
+A primary numbers its operations consecutively, and a replica logs them in that order. Two copies therefore agree on all
+operations up to the last one that has the same seq_no *and* the same primary term in both, and on none after it.
 """
 
 from __future__ import annotations
@@ -10,14 +10,17 @@ from typing import Final
 
 import msgspec
 
-#: (first sequence number, primary term), ascending.
+#: The (first seq_no, primary term) of each term, in ascending order.
 Terms = tuple[tuple[int, int], ...]
-#: Of so many primary terms it is known where they began; a copy that missed more of them gets files.
+#: The number of primary terms whose start is remembered. A copy that missed more needs file-based recovery.
 TERMS_KEPT: Final = 64
 
 
 def with_term(terms: Terms, first_seq_no: int, primary_term: int) -> Terms:
-    """The same, with a primary term that begins with this operation; one without any operation is left out."""
+    """Return the history extended by a term that starts at ``first_seq_no``.
+
+    A preceding term without operations is dropped.
+    """
     if terms and terms[-1][1] == primary_term:
         return terms
     kept = terms[:-1] if terms and terms[-1][0] == first_seq_no else terms
@@ -25,7 +28,7 @@ def with_term(terms: Terms, first_seq_no: int, primary_term: int) -> Terms:
 
 
 def term_of(terms: Terms, seq_no: int) -> int | None:
-    """The term that decided the operation; None if that was too long ago."""
+    """Return the primary term of an operation, or None if it is older than the remembered terms."""
     for first_seq_no, primary_term in reversed(terms):
         if first_seq_no <= seq_no:
             return primary_term
@@ -33,18 +36,18 @@ def term_of(terms: Terms, seq_no: int) -> int | None:
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True):
-    """The operations of a primary's copy."""
+    """A primary's operation history: where each primary term starts, and the last seq_no."""
 
     terms: Terms
     last_seq_no: int
 
     def has(self, seq_no: int, primary_term: int | None) -> bool:
-        """Whether the primary has the operation that another copy has under this number and term."""
+        """Return True if the primary has the operation with this seq_no and term. An unknown term counts as a match."""
         if seq_no > self.last_seq_no:
             return False
         known = term_of(self.terms, seq_no)
         return known is None or primary_term is None or known == primary_term
 
     def ends(self) -> frozenset[int]:
-        """The last operations of the terms: where two copies may part."""
+        """Return the last seq_no of each term. These are the only points where two copies can diverge."""
         return frozenset([self.last_seq_no, *(first_seq_no - 1 for first_seq_no, _ in self.terms)])

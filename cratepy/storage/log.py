@@ -1,11 +1,11 @@
-"""A shard's log over its generations: positions that only rise, and which of them are durable.
+"""Presents a shard's translog generations as one log with increasing positions, and tracks how much of it is durable.
 
-In: decided operations. Out: a position per operation; ``synced`` says what survives a power cut. A position is
-the bytes of all generations before plus the offset in the current one, counted from the opening of the shard. Callers
-hold the shard's write lock for everything but ``sync``; that has its own lock against the change of generations.
+A position is the size of all earlier generations plus the offset in the current one, counted from when the shard was
+opened. Callers hold the shard's write lock for everything except ``sync``, which has its own lock to exclude a change
+of generation.
 
-``tail`` and ``synced`` are pairs (position, sequence number) that are replaced as a whole, so any thread reads them without
-a lock, and what is durable by its position is so by its sequence number.
+``tail`` and ``synced`` are (position, seq_no) pairs that are replaced atomically. Any thread can read them without a
+lock, and the position and the seq_no always agree on what is durable.
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ from cratepy.storage.translog import create_translog
 
 
 class ShardLog:
-    """See the module. Every method may raise OSError; then the log is dead and the shard with it, unless it is_disk_full."""
+    """The translog of one open shard copy, across its generations.
+
+    Every method may raise OSError. Unless the disk is merely full, the log is then unusable and the shard fails.
+    """
 
     def __init__(self, files: FileSystem, directory: Path, replay: Replay, *, max_seq_no: int) -> None:
         self._files = files
@@ -54,25 +57,25 @@ class ShardLog:
         self._older_bytes = replay.translog_bytes - self._writer.end
         self._mark_end = self._writer.end
         self._lock = threading.Lock()
-        #: Set while an fsync runs, and for good if it fails.
+        #: True while an fsync runs, and permanently if it fails.
         self._is_dead = False
-        #: Operations (rows) since the last flush.
+        #: The number of operations (rows) since the last flush.
         self.operations = replay.operation_count
-        #: The last operation.
+        #: The (position, seq_no) of the last operation.
         self.tail = (self._writer.end, max_seq_no)
-        #: Gets every record that is appended, if there are replicas.
+        #: Receives every appended record, if there are replicas.
         self.feed: LogFeed | None = None
-        #: The last operation that survives a power cut; all before it do, too.
+        #: The (position, seq_no) up to which all operations are durable.
         self.synced = self.tail
 
     @property
     def position(self) -> int:
-        """The position of the last operation."""
+        """Return the position of the last operation."""
         return self.tail[0]
 
     @property
     def synced_position(self) -> int:
-        """Every operation with a position up to this one survives a power cut."""
+        """Return the position up to which all operations are durable."""
         return self.synced[0]
 
     @property
@@ -80,13 +83,13 @@ class ShardLog:
         return self._writer.generation
 
     def durable_end(self) -> tuple[int, int]:
-        """The newest generation, and the offset in its file up to which it is durable. Any thread."""
+        """Return the newest generation and the file offset up to which it is durable. Thread-safe."""
         with self._lock:
             return self._writer.generation, self.synced[0] - self._base
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all generations that the next flush removes."""
+        """Return the total size of the generations that the next flush will remove."""
         return self._older_bytes + self._writer.end
 
     def append(
@@ -101,9 +104,10 @@ class ShardLog:
         operation: str = "",
         refused: Sequence[tuple[int, Refusal]] = (),
     ) -> int:
-        """Log rows, or deletes if there are none (``versions`` 1: no id had a row before); returns the bytes of the rows.
+        """Append a record of rows, or of deletes if ``rows`` is None, and return the serialized size of the rows.
 
-        ``is_awaited``: nobody is told before the next sync. Raises BadRequest: too big, not logged.
+        ``versions`` is 1 if all ids are new. ``is_awaited`` means that the write is not acknowledged before the next
+        sync. Raises BadRequest, without logging, if the record is too large.
         """
         count = len(ids)
         kind: Literal["index", "rows", "row", "delete"]
@@ -135,7 +139,7 @@ class ShardLog:
         return len(body)
 
     def append_again(self, operation: LoggedOperation, *, is_awaited: bool) -> None:
-        """Log a record of another copy's log."""
+        """Append a record that came from another copy's translog."""
         header, schema = operation.header, operation.schema
         ordinal = NO_SCHEMA if schema is None else self._ordinal(schema)
         payload = encode_record(msgspec.structs.replace(header, schema=ordinal), operation.body)
@@ -144,6 +148,9 @@ class ShardLog:
         self._appended(end, header.first_seq_no, count, ordinal, payload)
 
     def _appended(self, end: int, first_seq_no: int, count: int, ordinal: int, record: bytes) -> None:
+        """Advance the tail and the operation count for a record just appended, and pass the record to
+        the replica feed.
+        """
         last_seq_no = first_seq_no + count - 1
         self.tail = (self._base + end, last_seq_no)
         self.operations += count
@@ -161,7 +168,7 @@ class ShardLog:
         is_awaited: bool,
         operation: str = "",
     ) -> int:
-        """:meth:`append` of one row."""
+        """Append a record of one tuple row and return its serialized size. A fast path for :meth:`append`."""
         body = row.serialized()
         schemas = self._schemas
         ordinal = len(schemas) - 1
@@ -176,15 +183,15 @@ class ShardLog:
         return len(body)
 
     def _schema_with_ids(self, schema: pa.Schema) -> pa.Schema:
-        """The same object for the same schema, so that it is found again by identity."""
+        """Return the schema with an added id column. The result is cached, so that it can be matched by identity."""
         if self._last_schema is not schema:
             self._last_schema, self._last_with_ids = schema, schema_with_ids(schema)
         return self._last_with_ids
 
     def _ordinal(self, schema: pa.Schema) -> int:
-        """The number of a schema in this generation; a new one is logged first."""
+        """Return the ordinal of a schema in this generation, logging the schema first if it is new."""
         schemas = self._schemas
-        # The rows of one table come with ids and without, so the one before the last is as good as the last.
+        # A table's rows alternate between the schemas with and without ids, so check the last two.
         for ordinal in range(len(schemas) - 1, max(len(schemas) - 3, -1), -1):
             if schemas[ordinal] is schema or schemas[ordinal].equals(schema):
                 return ordinal
@@ -193,27 +200,27 @@ class ShardLog:
         return len(schemas) - 1
 
     def sync(self) -> None:
-        """Make durable what was appended before the call. Any thread."""
+        """Make everything appended before the call durable. Thread-safe."""
         with self._lock:
             if self._is_dead:
-                raise OSError("an fsync has failed before; another one would prove nothing")
+                raise OSError("an earlier fsync of the translog failed, so it cannot be made durable")
             self._is_dead = True
-            # Before the sync begins: what is appended beside it may be on the disk or not.
+            # Read the tail first: records appended during the sync may or may not reach the disk.
             tail = self.tail
             self._writer.sync()
             self.synced = tail
             self._is_dead = False
 
     def sync_up_to(self, seq_no: int) -> None:
-        """:meth:`sync` if this operation is not durable yet."""
+        """Sync the log unless the operation with this seq_no is already durable."""
         if self.synced[1] < seq_no:
             self.sync()
 
     def roll(self, file_id: bytes) -> int:
-        """Start the next generation; returns how many operations the older ones hold.
+        """Start the next generation, and return the number of operations in the older ones.
 
-        The old generation is durable before the new one exists: so only the newest can ever have a torn tail. If there
-        is no space for a new one the old goes on.
+        The old generation is made durable before the new one is created, so only the newest can have a torn tail. If
+        there is no space for a new file, the old one stays in use.
         """
         self.sync()
         with self._lock:
@@ -237,12 +244,12 @@ class ShardLog:
         return self.operations
 
     def trim(self, operations: int) -> None:
-        """Older generations are gone, and these operations with them."""
+        """Update the counters after a flush has removed the older generations, which held ``operations`` operations."""
         self.operations -= operations
         self._older_bytes = 0
 
     def close(self, *, is_sound: bool) -> None:
-        """Make everything durable if the log is sound, and let go of the file."""
+        """Close the file. If ``is_healthy``, first make everything durable and append a closing mark."""
         try:
             if is_sound:
                 self.sync()

@@ -1,10 +1,10 @@
-"""Rows by id, real time: the write buffer first, then segments; cells as SQL values.
+"""Looks up rows by id in real time, first in the write buffers and then in the segments.
 
-In: a shard's state at one moment, ids, sources. Out: where a row is, or its values. Everything here only reads, takes
-no lock, and sees what was written before the state was taken. A single get is 2–5 µs: the latency-critical path.
+The functions only read, take no lock, and see everything written before the shard state was taken. A single get takes
+2–5 µs and is latency-critical.
 
-Sources: ``c<oid>``, ``_id`` (``_uid``), ``_seq_no``, ``_primary_term``, ``_version``, ``_doc`` (an object of the columns
-that are not NULL), ``_raw`` (the same as JSON text), ``_score`` (NULL: nothing was searched).
+The readable sources are ``c<oid>``, ``_id`` (or ``_uid``), ``_seq_no``, ``_primary_term``, ``_version``, ``_doc`` (an
+object of the non-NULL columns), ``_raw`` (the same as JSON) and ``_score`` (always NULL, as there is no search).
 """
 
 from __future__ import annotations
@@ -28,32 +28,32 @@ from cratepy.storage.segment import GATHERED_ROWS_MIN, Segment
 from cratepy.storage.stored import StoredBlock
 from cratepy.storage.stored_subcolumns import subcolumn_reader
 
-#: Up to this many ids are looked up one by one; more together.
+#: Up to this many ids are looked up one by one; more are looked up as a batch.
 _SINGLE_LOOKUPS_MAX: Final = 128
-#: From so many rows of a block on a system column is decoded as a whole.
+#: A block's system column is decoded in full when at least this many of its rows are read.
 _WHOLE_BLOCK_MIN: Final = 256
 
-#: Sources with an underscore that are columns of a segment.
+#: The sources starting with an underscore that are stored as segment columns.
 _STORED: Final = frozenset(SYSTEM_TYPES)
 
 Holder = WriteBuffer | LiveSegment
-#: Who holds a row, and the row's number there.
+#: The buffer or segment that holds a row, and the row's number in it.
 Place = tuple[Holder, int]
 
 
 @dataclass(frozen=True, slots=True)
 class ShardState:
-    """What a shard holds at one moment. Replaced as a whole; ``active`` alone goes on growing."""
+    """A snapshot of a shard's write buffers and segments. It is replaced atomically; only ``active`` keeps growing."""
 
     active: WriteBuffer
-    #: The buffer that is being written to a segment just now; it does not change any more.
+    #: The buffer that is currently being written to a segment. It no longer changes.
     frozen: WriteBuffer | None
-    #: Oldest rows first.
+    #: The segments, oldest rows first.
     segments: tuple[LiveSegment, ...]
 
 
 def find_row(state: ShardState, id: str) -> Place | None:
-    """Where the live row of an id is."""
+    """Return the location of the live row with this id, or None if there is none."""
     row = state.active.find(id)
     if row is not None:
         return (state.active, row) if row >= 0 else None
@@ -65,14 +65,14 @@ def find_row(state: ShardState, id: str) -> Place | None:
         id_hash = hash_id(id) >> DROPPED_BITS
         for live in reversed(state.segments):
             row = live.segment.find(id_hash, id)
-            # The newest segment with the id decides only if the row lives there: older versions are dead, too.
+            # A match counts only if the row is alive, because replaced versions stay in their segments.
             if row >= 0 and not live.is_dead(row):
                 return live, row
     return None
 
 
 def newest_change(state: ShardState, ids: Sequence[str]) -> int:
-    """The highest sequence number of what was last done to these ids since the last refresh; -1: nothing was."""
+    """Return the highest seq_no of any operation on these ids since the last refresh, or -1 if there is none."""
     newest = -1
     for row_id in ids:
         change = state.active.change_of(row_id)
@@ -85,7 +85,9 @@ def newest_change(state: ShardState, ids: Sequence[str]) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Places:
-    """Where the live rows of many ids are: per id its holder (-1: there is no row) and the row's number there."""
+    """The locations of the live rows of many ids: for each id, an index into ``holders`` (-1 if it has no row) and a
+    row number.
+    """
 
     holders: tuple[Holder, ...]
     holder_of: np.ndarray
@@ -93,27 +95,33 @@ class Places:
 
     @property
     def is_nowhere(self) -> bool:
-        """Whether no id has a row."""
+        """Return True if none of the ids has a row."""
         return not self.holders
 
     def of(self, holder: int) -> tuple[np.ndarray, np.ndarray]:
-        """Positions of the ids whose rows the ``holder``-th holds, and the rows, ascending."""
+        """Return the positions of the ids found in the ``holder``-th buffer or segment, and their row numbers, sorted
+        by row.
+        """
         positions = np.flatnonzero(self.holder_of == holder)
         rows = self.rows[positions]
         order = np.argsort(rows)
         return positions[order], rows[order]
 
     def at(self, position: int) -> Place | None:
+        """Return the location of the id at ``position``, or None if it has no row."""
         holder = int(self.holder_of[position])
         return None if holder < 0 else (self.holders[holder], int(self.rows[position]))
 
 
 def find_rows(state: ShardState, ids: IdArray) -> Places:
-    """Where the live rows of these ids are. 0.1 µs for an id that does not exist, 1 to 2 µs for one that does."""
+    """Return the locations of the live rows of these ids.
+
+    Takes 0.1 µs per missing id and 1 to 2 µs per existing one.
+    """
     holders: list[Holder] = []
     holder_of: np.ndarray = np.full(len(ids), -1, dtype=np.int16)
     rows: np.ndarray = np.full(len(ids), -1, dtype=np.int64)
-    #: Positions that nothing newer knows.
+    #: The positions of the ids that no newer buffer knows.
     left: np.ndarray = np.arange(len(ids))
     for buffer in (state.active, state.frozen):
         if buffer is None or (not buffer.row_count and not buffer.rows_by_id):
@@ -133,7 +141,7 @@ def find_rows(state: ShardState, ids: IdArray) -> Places:
     for live in reversed(state.segments):
         places, numbers = live.segment.find_many(hashes, order, ids)
         if len(numbers) and live.deletes is not None:
-            # An id lives in one segment at most: in all others its rows are dead.
+            # An id is alive in at most one segment.
             alive = np.fromiter((row not in live.deletes for row in numbers.tolist()), dtype=bool, count=len(numbers))
             places, numbers = places[alive], numbers[alive]
         if len(numbers):
@@ -144,14 +152,14 @@ def find_rows(state: ShardState, ids: IdArray) -> Places:
 
 
 def versions_of(holder: Holder, rows: np.ndarray) -> np.ndarray:
-    """The versions of rows (int64); ``rows`` ascend."""
+    """Return the versions of the given ascending rows (int64)."""
     if isinstance(holder, WriteBuffer):
         return np.array([holder.head(row)[2] for row in rows.tolist()], dtype=np.int64)
     return _numbers(holder.segment, VERSION, rows)
 
 
 def seq_nos_of(holder: Holder, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """The sequence numbers and primary terms of rows (int64); ``rows`` ascend."""
+    """Return the seq_nos and the primary terms of the given ascending rows (int64)."""
     if isinstance(holder, WriteBuffer):
         heads = np.array([holder.head(row)[:2] for row in rows.tolist()], dtype=np.int64).reshape(-1, 2)
         return heads[:, 0], heads[:, 1]
@@ -159,13 +167,13 @@ def seq_nos_of(holder: Holder, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray
 
 
 def _numbers(segment: Segment, source: str, rows: np.ndarray) -> np.ndarray:
-    """Values of a system column that is never NULL (int64)."""
+    """Read a numeric system column, which is never NULL, for the given rows (int64)."""
     located = segment.locate_many(rows)
     column = segment.number_column(source, located)
     numbers = None if column is None else column.numbers(located)
     if numbers is not None:
         return numbers
-    # Compressed: blocks with one value for all of their rows are not read.
+    # The column is compressed. Avoid reading blocks in which all rows have the same value.
     statistics = segment.statistics(source)
     assert statistics is not None
     numbers = np.empty(len(rows), dtype=np.int64)
@@ -185,7 +193,7 @@ def _numbers(segment: Segment, source: str, rows: np.ndarray) -> np.ndarray:
 
 
 def row_head(place: Place) -> tuple[int, int, int]:
-    """(seq_no, primary_term, version) of a row."""
+    """Return the (seq_no, primary_term, version) of the row at a location."""
     holder, row = place
     if isinstance(holder, WriteBuffer):
         return holder.head(row)
@@ -201,7 +209,10 @@ def row_head(place: Place) -> tuple[int, int, int]:
 def get_rows(
     state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
 ) -> list[tuple[Any, ...] | None]:
-    """One tuple of SQL values per id, or None: no such row. Raises StaleRouting for a source not known here."""
+    """Return a tuple of SQL values for each id, or None where there is no such row.
+
+    Raises StaleRouting for an unknown source.
+    """
     rows = _stored_rows(state, ids, sources, layout)
     doubles = layout.guessed_doubles
     if not doubles or doubles.isdisjoint(sources):
@@ -224,6 +235,9 @@ def _as_double(value: Any) -> Any:
 def _stored_rows(
     state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
 ) -> list[tuple[Any, ...] | None]:
+    """Return a tuple of values or None for each id, as stored: integers in widened columns are not converted to
+    doubles.
+    """
     if len(ids) <= _SINGLE_LOOKUPS_MAX:
         return [_row_values(find_row(state, row_id), sources, layout) for row_id in ids]
     places = find_rows(state, IdArray.of(ids))
@@ -247,7 +261,10 @@ def _fill_values(
     sources: Sequence[str],
     layout: Layout,
 ) -> None:
-    """The values of a segment's rows, column by column: a quarter of the cost of row by row."""
+    """Read the given segment rows into ``result`` at ``positions``.
+
+    Reading by column costs a quarter of reading by row.
+    """
     located = segment.locate_many(rows) if len(rows) >= GATHERED_ROWS_MIN else None
     columns = []
     for source in sources:
@@ -258,7 +275,7 @@ def _fill_values(
 
 
 def _gathered(segment: Segment, source: str, rows: Located, layout: Layout) -> list[Any] | None:
-    """The values of numbers that can be read in place; None if they are not."""
+    """Return the values of a numeric column for many rows in one take, or None if it cannot be read in place."""
     if source in layout.leaves:
         return None
     data_type = layout.type_of(source)
@@ -269,6 +286,7 @@ def _gathered(segment: Segment, source: str, rows: Located, layout: Layout) -> l
 
 
 def _cells(segment: Segment, source: str, rows: list[int], layout: Layout) -> list[Any]:
+    """Read a column's values for ascending rows of a segment, one cell at a time."""
     values: list[Any] = []
     for block, start, end in segment.ranges(rows):
         read, first = _reader(segment.blocks[block], source, layout), segment.starts[block]
@@ -296,7 +314,10 @@ def _row_values(place: Place | None, sources: Sequence[str], layout: Layout) -> 
 
 
 def _reader(block: Block | PlainBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
-    """What reads a column or a leaf; a single cell of a leaf comes from its object, whether or not it is stored."""
+    """Return a cell reader for a column or sub-column.
+
+    A sub-column is read from its object, even if it is also stored separately.
+    """
     leaf = layout.leaves.get(source)
     if leaf is None:
         return block.reader(source, layout.type_of(source))
@@ -311,6 +332,7 @@ def _special_value(
     source: str,
     layout: Layout,
 ) -> Any:
+    """Return a row's value for a source that starts with an underscore, such as ``_id``, ``_doc`` or ``_score``."""
     if source == "_doc":
         return block.document(at, layout)
     if source == "_raw":

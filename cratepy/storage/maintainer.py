@@ -1,11 +1,12 @@
-"""Refresh and flush of a shard copy: when the buffer becomes a segment, and when segments become durable.
+"""Refreshes and flushes a shard copy: turns the write buffer into a segment, and makes segments durable.
 
-In: a core with a buffer. Out: segments that searches see; a manifest, and a translog without what it covers. The file
-work is :mod:`maintenance`'s; the order of steps and what survives an error is decided here.
+This module decides the order of the steps and what survives an error. The file operations are in
+:mod:`cratepy.storage.maintenance`.
 
-A full disk. Refresh freezes the buffer first and writes it then. What cannot be written is removed again, and the frozen
-buffer stays where it is: gets find its rows, the translog keeps them, the next refresh writes it first. Maintenance that
-nobody asked for (a write that finds the buffer big, the background loop) waits ``limits.MAINTENANCE_RETRY_S`` between attempts.
+A refresh freezes the buffer and then writes it. If the disk is full, the partial files are removed and the frozen
+buffer stays: gets still find its rows, the translog keeps them, and the next refresh writes it first. Automatic
+maintenance (from a write that finds the buffer large, or from the background loop) waits ``limits.MAINTENANCE_RETRY_S``
+between attempts.
 """
 
 from __future__ import annotations
@@ -26,26 +27,27 @@ from cratepy.storage.merging import LiveSegment
 from cratepy.storage.segment import Segment
 from cratepy.storage.tombstones import Tombstones
 
-#: A write of fewer rows may run on an event loop, so it leaves refresh and flush to others as long as it can.
+#: A write of fewer rows may run on the event loop, so it avoids triggering a refresh or flush for as long as it can.
 _MAINTENANCE_BATCH_ROWS: Final = 256
 
 
 class ShardMaintainer:
-    """See the module. One refresh or flush at a time; any worker thread."""
+    """Runs the refreshes and flushes of one shard copy, one at a time, on any worker thread."""
 
     def __init__(self, core: ShardCore) -> None:
         self._core = core
 
     @property
     def flush_bytes(self) -> int:
-        """Size of the translog that calls for a flush: the table's setting or CrateDB's default."""
+        """Return the translog size that triggers a flush: the table's setting, or CrateDB's default."""
         value = self._core.layout.definition.settings.get("translog.flush_threshold_size")
         return value if isinstance(value, int) and value > 0 else limits.TRANSLOG_FLUSH_BYTES
 
     def relieve(self, rows: int = _MAINTENANCE_BATCH_ROWS) -> None:
-        """Keep buffer and translog bounded after a write: a big batch at once, small ones only when it gets urgent.
+        """Refresh or flush after a write if the buffer or translog exceeds its limit. After a small write, twice the
+        limit is allowed.
 
-        The write is done and logged, so a full disk is not its error.
+        The write is already logged and applied, so a full disk is not reported as its error.
         """
         core = self._core
         urgency = 1 if rows >= _MAINTENANCE_BATCH_ROWS else 2
@@ -61,9 +63,10 @@ class ShardMaintainer:
                 assert core.is_put_off, "it was noted, and is tried again later"
 
     def refresh(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
-        """Make all rows written before the call visible to scans; False if there was nothing new. Raises DiskFull.
+        """Make all rows written before the call visible to scans. Return False if there was nothing new. Raises
+        DiskFull.
 
-        ``on_frozen`` is called when writes go to another buffer.
+        ``on_frozen`` is called once new writes go to a fresh buffer.
         """
         core = self._core
         started = core.clock.monotonic()
@@ -76,7 +79,11 @@ class ShardMaintainer:
         return is_changed
 
     def refresh_if_possible(self, *, on_frozen: Callable[[], None] = lambda: None) -> None:
-        """A full disk neither keeps a shard closed nor stops a search: gets find the rows, scans after the next refresh."""
+        """Refresh unless maintenance is deferred, ignoring errors that only defer it.
+
+        A full disk must not stop a shard from opening or a search from running. Gets still find the rows, and scans do
+        after the next refresh.
+        """
         if not self._core.is_put_off:
             try:
                 self.refresh(on_frozen=on_frozen)
@@ -86,9 +93,9 @@ class ShardMaintainer:
     def refresh_locked(
         self, *, before_freeze: Callable[[], None] = lambda: None, on_frozen: Callable[[], None] = lambda: None
     ) -> bool:
-        """Write what an earlier refresh could not; freeze the buffer, write and publish it.
+        """Refresh while the caller holds the maintenance lock, and return True if anything changed.
 
-        ``before_freeze`` runs with writers stopped. The caller holds the maintenance lock.
+        First writes any buffer that an earlier refresh left frozen. ``before_freeze`` runs with writers blocked.
         """
         core = self._core
         is_changed = core.state.frozen is not None
@@ -107,6 +114,9 @@ class ShardMaintainer:
         return True
 
     def _write_frozen(self) -> None:
+        """Wait until the frozen buffer's operations are replicated, write it as a segment, and make it visible to
+        searches.
+        """
         core = self._core
         frozen = core.state.frozen
         assert frozen is not None
@@ -115,7 +125,7 @@ class ShardMaintainer:
         live = frozen.live_rows()
         segment = self._write_segment(frozen, live) if len(live) else None
         if core.is_open and core.layout.is_synchronous:
-            # Searches see the changes from now on, and what was seen must last. Usually the disk has them by now.
+            # Searches are about to see these changes, so they must be durable. Usually they already are.
             core.log.sync_up_to(frozen.last_seq_no)
         with core.write_lock:
             active = core.state.active
@@ -147,7 +157,7 @@ class ShardMaintainer:
 
     @property
     def is_unflushed(self) -> bool:
-        """Whether a flush would change what is on disk."""
+        """Return True if a flush would change what is on disk."""
         core = self._core
         committed = [(entry.number, entry.deleted) for entry in core.manifest.segments]
         now = [(live.segment.number, live.deleted) for live in core.state.segments]
@@ -156,7 +166,10 @@ class ShardMaintainer:
         return core.log.operations > 0 or committed != now or is_point_moved or is_certain_now
 
     def _certain_seq_no(self, flushed_seq_no: int) -> int:
-        """Up to which of the flushed operations all complete copies surely have them: whoever opens this copy to lead relies on it."""
+        """Return the highest flushed seq_no that is known to be on all in-sync copies.
+
+        Opening this copy as a primary relies on it.
+        """
         core = self._core
         if core.confirmation is not None:
             known = core.confirmation.seq_no
@@ -165,7 +178,10 @@ class ShardMaintainer:
         return min(flushed_seq_no, max(known, core.manifest.local_checkpoint))
 
     def flush(self) -> None:
-        """Refresh, make the segments durable and drop the translog. Raises DiskFull: the translog stays as it is."""
+        """Refresh, make the segments durable and trim the translog.
+
+        Raises DiskFull, in which case the translog is kept.
+        """
         core = self._core
         started = core.clock.monotonic()
         with core.maintenance_lock:
@@ -179,7 +195,7 @@ class ShardMaintainer:
 
     def _flush(self) -> None:
         core = self._core
-        # Most of the log is made durable while writers go on; only the rest while they wait.
+        # Sync most of the log while writers continue, so that they only wait for the remainder.
         core.log.sync()
         operations = flushed_seq_no = 0
         tombstones = Tombstones()
@@ -217,7 +233,9 @@ class ShardMaintainer:
         self._remove_orphans()
 
     def hold(self) -> Manifest:
-        """Keep the files of the present manifest, and every operation behind it, until :meth:`release`."""
+        """Pin the current manifest's files and all later operations until :meth:`unpin_files`, and
+        return the manifest.
+        """
         core = self._core
         core.raise_if_unusable()
         with core.files_lock:
@@ -225,7 +243,10 @@ class ShardMaintainer:
             return core.manifest
 
     def release(self) -> None:
-        """What was kept goes now, or with the next flush if somebody works on the files. For a worker thread."""
+        """Release a pin and remove obsolete files, or leave them to the next flush if maintenance is running.
+
+        Call on a worker thread.
+        """
         core = self._core
         with core.files_lock:
             core.holders -= 1
@@ -237,7 +258,9 @@ class ShardMaintainer:
                 core.maintenance_lock.release()
 
     def _remove_orphans(self) -> None:
-        """What neither the manifest nor a reader to come needs."""
+        """Remove the files that neither the manifest, a live segment nor a running merge needs, unless files are
+        pinned.
+        """
         core = self._core
         with core.files_lock:
             if not core.holders:

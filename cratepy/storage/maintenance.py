@@ -1,7 +1,6 @@
-"""The file work of refresh, merge and flush, and how dead rows follow their rows into new segments.
+"""Performs the file operations of refresh, merge and flush, and maps deleted rows into new segments.
 
-In: a frozen buffer, a merge plan, the live segments. Out: open segments, a new manifest. :mod:`cratepy.storage.shard`
-decides when, and what readers see; this module knows how.
+:mod:`cratepy.storage.maintainer` and :mod:`cratepy.storage.merger` decide when these run and what readers see.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ def write_buffer(
     layout: Layout,
     cache: ColumnCache,
 ) -> Segment:
-    """The live rows of a frozen buffer as an open segment, not durable yet."""
+    """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet."""
     schema = layout.stored_schema(buffer.schemas())
     batches: Iterator[pa.RecordBatch] = blocks_of(buffer.table(live, schema))
     schema = with_subcolumn_fields(schema, layout)
@@ -68,7 +67,10 @@ def write_merged(
     cache: ColumnCache,
     paced: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]],
 ) -> Segment:
-    """The live rows of the plan's segments as one open segment, not durable yet. ``paced`` slows the batches down."""
+    """Write the live rows of the plan's segments as one segment and open it.
+
+    It is not durable yet. ``paced`` throttles the batches.
+    """
     schema = with_subcolumn_fields(merged_schema(plan, layout), layout)
     batches = paced(merged_batches(plan, schema, layout))
     hashes = merged_hashes(plan)
@@ -77,12 +79,12 @@ def write_merged(
 
 
 def remove_segment(files: FileSystem, directory: Path, number: int) -> None:
-    """Remove the files of a segment no manifest names; whoever still reads it keeps its maps."""
+    """Remove the files of a segment that no manifest lists. Current readers keep their memory maps."""
     files.remove_tree(directory / segment_name(number))
 
 
 def with_deletes(segments: Sequence[LiveSegment], deletes: Mapping[int, Sequence[int]]) -> tuple[LiveSegment, ...]:
-    """The segments with more rows dead, by segment number."""
+    """Return the segments with additional rows marked deleted. ``deletes`` is keyed by segment number."""
     result = []
     for live in segments:
         rows = deletes.get(live.segment.number)
@@ -94,7 +96,10 @@ def with_deletes(segments: Sequence[LiveSegment], deletes: Mapping[int, Sequence
 
 
 def carry_deletes(active: WriteBuffer, number: int, live: np.ndarray) -> None:
-    """Rows of the frozen buffer that died meanwhile become rows of its segment; ``live`` are the rows it was made of."""
+    """Translate pending deletes of the frozen buffer's rows to rows of its new segment.
+
+    ``live`` are the buffer rows it was built from.
+    """
     if active.frozen_deletes:
         moved: Any = live.searchsorted(np.array(active.frozen_deletes, dtype=np.int64))
         active.segment_deletes.setdefault(number, []).extend(moved.tolist())
@@ -102,7 +107,9 @@ def carry_deletes(active: WriteBuffer, number: int, live: np.ndarray) -> None:
 
 
 def move_deletes(active: WriteBuffer, plan: MergePlan, number: int | None) -> None:
-    """Rows of merged segments that died meanwhile become rows of the new one (None: nothing was alive)."""
+    """Translate pending deletes in the merged segments to rows of the new segment ``number`` (None if no rows were
+    alive).
+    """
     for index, source in enumerate(plan.sources):
         rows = active.segment_deletes.pop(source.segment.number, None)
         if rows:
@@ -124,7 +131,9 @@ def commit(
     tombstones: Tombstones,
     terms: Terms,
 ) -> Manifest:
-    """Make segments, their dead rows and ``tombstones`` durable, then the manifest that names them."""
+    """Make the segments, their deletes and ``tombstones`` durable, then write and return the manifest
+    that lists them.
+    """
     committed = {entry.number: entry for entry in before.segments}
     entries = []
     for live in segments:
@@ -158,7 +167,9 @@ def commit(
 def _committed_deletes(
     files: FileSystem, directory: Path, live: LiveSegment, known: SegmentEntry | None
 ) -> FileEntry | None:
-    """The durable file of a segment's dead rows: the one before if nothing died since, else a new generation."""
+    """Return the entry of a segment's durable deletes file, writing a new generation if rows were deleted since the
+    last flush.
+    """
     if live.deletes is None:
         return None
     if known is not None and known.deletes is not None and deletes_generation(known.deletes.name) == live.generation:

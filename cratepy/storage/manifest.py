@@ -1,13 +1,14 @@
-"""A shard's manifest: which files are the shard. The only durable file that changes.
+"""Reads and writes a shard's manifest, which lists the files that make up the shard.
 
-In: the directory. Out: a :class:`Manifest`, or ``ShardFailed`` in words an operator can act on. It is replaced as a
-whole: write ``manifest.tmp``, sync it, rename it, sync the directory; so after any crash it is the old or the new one.
-A new copy has none: until its first flush the first record of its first translog stands for it (:mod:`recovery`).
+It is the only durable file that is replaced: write ``manifest.tmp``, sync it, rename it, sync the directory. After a
+crash it is therefore either the old or the new version. A new copy has no manifest file; until its first flush, the
+first record of its first translog takes that role (:mod:`cratepy.storage.recovery`).
 
-    magic (8) | format (u32) | payload length (u64) | crc32c of format, length and payload (u32) | payload (msgpack)
+  magic (8) | format (u32) | payload length (u64) | crc32c of format, length and payload (u32)
+  payload (msgpack)
 
-The header never changes its layout, so a later format can always be told from damage. Fields may be added with
-defaults without a new format number; a number above ours means "cannot be read by this version" and is refused.
+The header layout never changes, so a newer format can always be distinguished from corruption, and is refused. Fields
+with defaults may be added without a new format number.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _HEADER: Final = struct.Struct("<8sIQI")
 
 
 class FileEntry(msgspec.Struct, frozen=True):
-    """A file of a segment: name inside the segment's directory, bytes, crc32c of all of them."""
+    """A file of a segment: its name in the segment's directory, its size and its crc32c."""
 
     name: str
     size: int
@@ -41,40 +42,48 @@ class FileEntry(msgspec.Struct, frozen=True):
 
 
 class SegmentEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A live segment. Parts that are not there (a text index, a codec) are simply no entry of ``files``."""
+    """The manifest entry of a live segment.
+
+    Optional components, such as a text index, exist only if ``files`` lists them.
+    """
 
     number: int
     rows: int
     files: tuple[FileEntry, ...]
-    #: The file of dead rows that counts, and how many it holds.
+    #: The current deletes file, and the number of rows in it.
     deletes: FileEntry | None = None
     deleted: int = 0
     format: int = 1
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
-    """What a shard copy was at its last flush; all later operations are in the translogs from ``translog_generation``."""
+    """The state of a shard copy at its last flush.
+
+    All later operations are in the translogs from ``translog_generation`` on.
+    """
 
     table_uuid: str
     shard: int
     allocation_id: str
-    #: Rises with every manifest written.
+    #: Incremented for every manifest written.
     revision: int
     primary_term: int
     max_seq_no: int
     local_checkpoint: int
     translog_generation: int
     next_segment: int
-    #: Oldest rows first.
+    #: The segments, oldest rows first.
     segments: tuple[SegmentEntry, ...] = ()
-    #: The file of deleted ids that replication may still ask for, and from which sequence number on it knows them all.
+    #: The file of deleted ids that the change feed may still need, and the seq_no from which it is complete.
     tombstones: FileEntry | None = None
     deletes_known_from: int | None = None
-    #: The operation with which each primary term began: see :mod:`cratepy.storage.lineage`. Earlier versions did not say.
+    #: The first seq_no of each primary term; see :mod:`cratepy.storage.lineage`. Empty if written by an earlier
+    #: version.
     terms: Terms = ()
 
 
-#: Made once and here: shards open on several threads, and msgspec crashes if two of them look at a type for the first time.
+#: Created once at import: shards open on several threads, and msgspec crashes if two threads first inspect a type
+#: concurrently.
 _decoder: Final = msgspec.msgpack.Decoder(Manifest)
 
 
@@ -83,12 +92,15 @@ def encode_payload(manifest: Manifest) -> bytes:
 
 
 def decode_payload(payload: bytes | memoryview) -> Manifest:
-    """Raises msgspec.MsgspecError."""
+    """Decode a manifest from msgpack. Raises msgspec.MsgspecError."""
     return _decoder.decode(payload)
 
 
 def write_manifest(files: FileSystem, directory: Path, manifest: Manifest) -> None:
-    """Replace the manifest durably; raises OSError with the old one still in place, and ``manifest.tmp`` beside it."""
+    """Replace the manifest durably.
+
+    On OSError the old one is still in place, and ``manifest.tmp`` may be left next to it.
+    """
     payload = encode_payload(manifest)
     checksum = _checksum(FORMAT, payload)
     temporary = directory / TEMPORARY_NAME
@@ -103,7 +115,7 @@ def write_manifest(files: FileSystem, directory: Path, manifest: Manifest) -> No
 
 
 def read_manifest(files: FileSystem, directory: Path) -> Manifest:
-    """The manifest of a shard directory; raises ShardFailed if it is missing, damaged or of a newer format."""
+    """Read the manifest of a shard directory. Raises ShardFailed if it is missing, corrupt or in a newer format."""
     path = directory / NAME
     if not files.exists(path):
         raise ShardFailed(f"{path} does not exist: there is no shard copy here")

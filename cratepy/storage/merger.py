@@ -1,12 +1,12 @@
-"""Merges of a shard copy, beside its writes, refreshes and flushes; and OPTIMIZE.
+"""Runs the merges of a shard copy concurrently with its writes, refreshes and flushes, and implements OPTIMIZE.
 
-In: a core whose segments the policy (:mod:`merging`) would join. Out: fewer segments, same rows, same order. A merge
-holds the maintenance lock only to choose and to publish; in between it reads segments that never change and writes one
-that nobody knows, block after block, and calls ``pause`` after each so that its caller can slow it down.
+:mod:`cratepy.storage.merging` chooses the segments. A merge holds the maintenance lock only to choose its sources and
+to publish the result. In between it reads immutable segments and writes a private one, calling ``pause`` after each
+block so that the caller can throttle it.
 
-Rows that die meanwhile: a refresh gives the sources new dead rows, and the buffer notes which rows of them will die; both
-are translated to the new segment's rows when it takes their place. What goes wrong before that moment costs nothing but
-the half-written files: a full disk or an error of an index puts merging off, an I/O error fails the copy.
+Rows can be deleted during a merge, either by a refresh or pending in the write buffer. Both kinds are translated to the
+new segment's rows when it is published. A failure before then loses only the partial files: a full disk or an index
+error defers merging, and an I/O error fails the copy.
 """
 
 from __future__ import annotations
@@ -41,36 +41,36 @@ from cratepy.storage.stored import SegmentDamaged
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.vectors import add_vector_indexes, indexed_sources, missing_indexes
 
-#: A merge leaves at most so many times of what it writes.
+#: The free space that a merge must leave is capped at this multiple of what it writes.
 _SPARE_TIMES: Final = 4
-#: Called with the bytes of each block that was written; no lock is held.
+#: A throttling callback, called with the size of each block written and with no lock held.
 Pause = Callable[[int], None]
 
 
 def no_pause(written_bytes: int) -> None:
-    """As fast as it goes."""
+    """Do nothing. This is the ``Pause`` callback for unthrottled work."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Task:
-    """``sources`` will become the segment ``number``; reserved for it since it was made."""
+    """A reserved merge: the segments ``sources`` will become segment ``number``."""
 
     number: int
     sources: frozenset[int]
 
 
 class ShardMerger:
-    """See the module. Any worker thread, several at a time."""
+    """Merges the segments of one shard copy. Several merges may run at once on worker threads."""
 
     def __init__(self, core: ShardCore) -> None:
         self._core = core
-        #: The segments that were looked at last and need no merge.
+        #: The list of segments that was last found to need no merge.
         self._settled: tuple[LiveSegment, ...] | None = None
         self._settled_under: Layout | None = None
 
     @property
     def is_wanted(self) -> bool:
-        """Whether :meth:`merge` may find something to do; cheap as long as nothing changes."""
+        """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         core = self._core
         if core.failure is not None or core.is_closing or core.is_put_off:
             return False
@@ -78,18 +78,21 @@ class ShardMerger:
 
     @property
     def merges_max(self) -> int:
-        """The table setting ``merge.scheduler.max_thread_count``."""
+        """Return the maximum number of concurrent merges (table setting ``merge.scheduler.max_thread_count``)."""
         value = self._core.layout.definition.settings.get("merge.scheduler.max_thread_count")
         return value if isinstance(value, int) and value > 0 else limits.MERGE_THREADS_MAX
 
     @property
     def _bytes_max(self) -> int:
-        """The biggest segment a merge makes unasked."""
+        """Return the maximum size of a segment that a background merge may create."""
         has_indexes = text_fields(self._core.layout.definition) or indexed_sources(self._core.layout)
         return limits.TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
 
     def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause) -> bool:
-        """Do the merge of such a size that the policy wants most; False: none. Raises ShardFailed, DiskFull."""
+        """Run the merge that the policy prefers within the size range.
+
+        Return False if none was run. Raises ShardFailed and DiskFull.
+        """
         core = self._core
         with core.maintenance_lock:
             core.raise_if_unusable()
@@ -99,7 +102,7 @@ class ShardMerger:
             sizes = self._sizes(segments)
             layout = core.layout
             choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
-            # Small merges must not keep each other waiting, so they leave the indexes of vectors to the others.
+            # Small merges must not delay each other, so they leave building vector indexes to the large ones.
             may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
             unindexed = self._unindexed(segments, sizes)
             if choice is None and may_take_long:
@@ -119,13 +122,17 @@ class ShardMerger:
         return True
 
     def _unindexed(self, segments: Sequence[LiveSegment], sizes: Sequence[SegmentSize]) -> tuple[int, int] | None:
-        """A segment that has to be written again to get an index of its vectors."""
+        """Return the range of the first idle segment that must be rewritten to get a vector index, or None."""
         for place, live in enumerate(segments):
             if not sizes[place].is_busy and missing_indexes(live.segment, self._core.layout):
                 return place, place + 1
         return None
 
     def _choose(self, sizes: Sequence[SegmentSize], *, bytes_min: int, bytes_max: int) -> tuple[int, int] | None:
+        """Return the range of segments to merge next within the size limits, or None.
+
+        Read-only tables may be compacted.
+        """
         if not self._core.layout.is_compacted:
             return choose_merge(sizes, bytes_min=bytes_min, bytes_max=min(bytes_max, self._bytes_max))
         choice = choose_compaction(sizes, bytes_max=self._bytes_max)
@@ -133,7 +140,10 @@ class ShardMerger:
         return choice if bytes_min <= min(written, limits.MERGE_BYTES_MAX) <= bytes_max else None
 
     def relieve(self) -> None:
-        """After a refresh: where nobody merges in time, the number of segments stays bounded nevertheless."""
+        """Run small merges while the shard has too many segments.
+
+        Called after a refresh, in case background merging falls behind.
+        """
         core = self._core
         while len(core.state.segments) > limits.SEGMENTS_MAX and not core.is_put_off:
             try:
@@ -143,7 +153,9 @@ class ShardMerger:
                 assert core.is_put_off, "it was noted, and is tried again later"
 
     def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool) -> None:
-        """Every merge the policy wants; or all that it takes to have at most so many segments, or few dead rows."""
+        """Merge down to ``segments_max`` segments, or expunge deletes, or with neither option run every merge that the
+        policy wants.
+        """
         if segments_max is None and not only_expunge_deletes:
             while self.merge(bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX, pause=no_pause):
                 pass
@@ -158,7 +170,9 @@ class ShardMerger:
             ranges = choose_expunge(sizes) if segments_max is None else choose_optimize(sizes, segments_max)
             missing = self._missing_bytes(ranges, sizes)
             if missing:
-                raise core.short_of_space(f"to join segments of {core}, {missing} bytes more have to be free")
+                raise core.short_of_space(
+                    f"merging the segments of {core} needs {missing} more bytes of free disk space"
+                )
             tasks = [self._reserve(segments[first:end]) for first, end in ranges]
         for index, task in enumerate(tasks):
             try:
@@ -182,25 +196,27 @@ class ShardMerger:
         ]
 
     def _missing_bytes(self, ranges: Sequence[tuple[int, int]], sizes: Sequence[SegmentSize]) -> int:
-        """What the disk would have to have more for these merges to leave room for what is more urgent; 0: it has it.
+        """Return how many more bytes of free disk space these merges need, including a safety margin, or 0 if there is
+        enough.
 
-        A merge that fills the disk fails in the end, and until then refreshes and flushes do, which would free the log's space.
-        The files it replaces stay until the next flush, so merging frees nothing at first.
+        A merge that fills the disk fails eventually, and until then it makes refreshes and flushes fail, which would
+        otherwise free translog space. Merging frees nothing at first, because the replaced files stay until the next
+        flush.
         """
         core = self._core
         written = sum(size.live_bytes for first, end in ranges for size in sizes[first:end])
         if not written:
             return 0
         if text_fields(core.layout.definition) or indexed_sources(core.layout):
-            # An index is built beside the shard's files and copied.
+            # An index is built outside the shard's files and then copied in.
             written *= 2
         free, total = core.files.space(core.directory)
-        # Small segments go on being joined: a merge need not leave much more than it takes.
+        # Keep the margin proportional, so that small segments can still be merged on a nearly full disk.
         spare = min(limits.MERGE_SPARE_BYTES, total // limits.MERGE_SPARE_FRACTION, _SPARE_TIMES * written)
         return max(written + core.buffered_bytes + spare - free, 0)
 
     def _reserve(self, sources: Sequence[LiveSegment]) -> _Task:
-        """Under the maintenance lock."""
+        """Allocate a segment number and mark the sources as being merged. Call under the maintenance lock."""
         core = self._core
         task = _Task(core.next_segment, frozenset(live.segment.number for live in sources))
         core.next_segment += 1
@@ -239,7 +255,7 @@ class ShardMerger:
                 raise ShardFailed(core.failure or f"{core} is being closed")
 
         def between_vectors() -> None:
-            pause(0)  # It raises when the node stops.
+            pause(0)  # Raises when the node is stopping.
             check()
 
         try:
@@ -262,7 +278,10 @@ class ShardMerger:
             raise
 
     def _clean_up(self, number: int, error: BaseException) -> None:
-        """Nobody saw the segment. Only what is wrong with the disk is wrong with the copy."""
+        """Remove the unpublished segment of a failed merge.
+
+        Disk errors and corruption fail the copy; other errors only defer merging.
+        """
         core = self._core
         with core.guarded():
             maintenance.remove_segment(core.files, core.directory, number)
@@ -272,7 +291,9 @@ class ShardMerger:
             core.put_off(f"cannot merge segments: {type(error).__name__}: {error}")
 
     def _publish(self, plan: MergePlan, segment: Segment | None) -> None:
-        """Put the new segment in the place of its sources, with the rows dead that died since the plan."""
+        """Replace the source segments with the merged one, carrying over the rows deleted since the
+        merge was planned.
+        """
         core = self._core
         number = None if segment is None else segment.number
         with core.maintenance_lock:
@@ -302,7 +323,7 @@ class ShardMerger:
 
 
 def _died_since(plan: MergePlan, now: Sequence[LiveSegment]) -> BitMap:
-    """Rows of the new segment that refreshes declared dead in the sources while it was written."""
+    """Return the rows of the merged segment that refreshes deleted in its sources while it was being written."""
     dead = BitMap()
     for index, (source, live) in enumerate(zip(plan.sources, now, strict=True)):
         if live.deletes is not None and live.generation != source.generation:

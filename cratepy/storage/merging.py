@@ -1,9 +1,8 @@
-"""Which segments to join, and joining them: fewer segments, same rows, same order.
+"""Chooses which segments to merge, and produces the rows of the merged segment.
 
-In: the live segments, oldest rows first. Out: which neighbours to rewrite (a pure decision), and their live rows as the
-batches of a new segment. Only neighbours are joined, so rows stay in the order they were written. Source of the policy:
-Lucene's LogByteSizeMergePolicy (levels by logarithm of size), which keeps order for the same reason. Sizes count live bytes, so
-dead rows make a segment smaller and its next merge cheaper. Who runs merges, and when: :mod:`merger`.
+Only adjacent segments are merged, so rows stay in the order they were written. The policy follows Lucene's
+LogByteSizeMergePolicy (levels by the logarithm of size), which also preserves order. Sizes count live bytes only, so
+deleted rows make a segment smaller and its next merge cheaper. :mod:`cratepy.storage.merger` runs the merges.
 """
 
 from __future__ import annotations
@@ -23,19 +22,19 @@ from cratepy.storage.segment import Segment
 from cratepy.storage.stored import KeptBlock
 from cratepy.storage.stored_subcolumns import with_subcolumns
 
-#: A segment that is dead by more than this is rewritten alone: what is written is at most twice what it frees.
+#: A segment with a larger fraction of deleted rows is rewritten on its own, which writes at most twice what it frees.
 _DEAD_FRACTION_MAX: Final = 1 / 3
-#: ``only_expunge_deletes`` leaves segments with fewer dead rows alone.
+#: ``only_expunge_deletes`` skips segments with a smaller fraction of deleted rows.
 _EXPUNGED_FRACTION_MIN: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
 class LiveSegment:
-    """A segment with the rows that are dead as of a refresh. ``deletes`` is never changed, only replaced."""
+    """A segment together with its deleted rows as of one refresh. ``deletes`` is never mutated, only replaced."""
 
     segment: Segment
     deletes: BitMap | None
-    #: New with every new ``deletes`` of this segment; part of cache keys and file names.
+    #: Incremented whenever ``deletes`` is replaced. Used in cache keys and file names.
     generation: int
 
     @property
@@ -52,7 +51,7 @@ class LiveSegment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentSize:
-    """A segment as the policy sees it. ``is_busy``: a merge works on it already."""
+    """The facts about a segment that the merge policy needs. ``is_busy`` means that it is already being merged."""
 
     rows: int
     deleted: int
@@ -72,11 +71,12 @@ class SegmentSize:
 def choose_merge(
     segments: Sequence[SegmentSize], *, bytes_min: int = 0, bytes_max: int = limits.MERGE_BYTES_MAX
 ) -> tuple[int, int] | None:
-    """The range [first, end) to rewrite as one segment of ``bytes_min`` to ``bytes_max``, or None. In order, oldest first.
+    """Return the range [first, end) of segments to merge into one of ``bytes_min`` to ``bytes_max`` bytes, or None.
 
-    Dead segments first (they cost nothing), then those that are mostly dead, alone. Then lowest levels first: at least
-    ``MERGE_SEGMENTS`` neighbours of at most that level, the biggest of them no more than half of the result. So a row's
-    segment at least doubles whenever it is rewritten, except at the lowest level, where rewriting is cheaper than keeping.
+    ``segments`` are oldest first. Fully deleted segments have priority, as they cost nothing, then single segments with
+    many deletes. After that, lower levels come first: a merge needs at least ``MERGE_SEGMENTS`` adjacent segments of at
+    most that level, of which the largest is at most half of the result. A row's segment thus at least doubles with each
+    rewrite, except at the lowest level, where rewriting is cheaper than keeping the segments.
     """
     idle = [index for index, segment in enumerate(segments) if not segment.is_busy]
     for index in idle:
@@ -101,7 +101,10 @@ def choose_merge(
 
 
 def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:
-    """The next range to rewrite so that a read-only shard is one compressed segment without dead rows, or few of ``bytes_max``."""
+    """Return the next range of segments to rewrite when compacting a read-only shard, or None.
+
+    The goal is one compressed segment without deletes, or a few of at most ``bytes_max``.
+    """
     if any(segment.is_busy for segment in segments):
         return None
     for first, segment in enumerate(segments):
@@ -112,7 +115,9 @@ def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tup
 
 
 def _joinable(segments: Sequence[SegmentSize], levels: Sequence[int], first: int, level: int, bytes_max: int) -> int:
-    """The end of the neighbours from ``first`` on that may become one segment."""
+    """Return the end of the longest run of idle segments from ``first`` that are at most at ``level`` and fit in one
+    segment.
+    """
     end = first
     size_bytes = rows = 0
     while end < len(segments) and levels[end] <= level and not segments[end].is_busy:
@@ -125,6 +130,7 @@ def _joinable(segments: Sequence[SegmentSize], levels: Sequence[int], first: int
 
 
 def _level(live_bytes: int) -> int:
+    """Return a segment's merge level: the logarithm of its size relative to ``limits.MERGE_FLOOR_BYTES``."""
     level, size = 0, limits.MERGE_FLOOR_BYTES
     while live_bytes > size:
         level += 1
@@ -133,7 +139,9 @@ def _level(live_bytes: int) -> int:
 
 
 def choose_expunge(segments: Sequence[SegmentSize]) -> list[tuple[int, int]]:
-    """``OPTIMIZE … only_expunge_deletes``: each segment with more than a tenth dead, alone (Lucene's limit)."""
+    """Return a range for each segment that is more than a tenth deleted (Lucene's limit), for ``OPTIMIZE …
+    only_expunge_deletes``.
+    """
     return [
         (index, index + 1)
         for index, segment in enumerate(segments)
@@ -142,9 +150,10 @@ def choose_expunge(segments: Sequence[SegmentSize]) -> list[tuple[int, int]]:
 
 
 def choose_optimize(segments: Sequence[SegmentSize], segments_max: int) -> list[tuple[int, int]]:
-    """``OPTIMIZE … max_num_segments``: ranges to rewrite so that so many are left, joining the smallest neighbours.
+    """Return the ranges to merge so that at most ``segments_max`` segments remain, combining the smallest neighbours
+    first.
 
-    If a single one is to be left, it is to be without dead rows, too.
+    This implements ``OPTIMIZE … max_num_segments``. If one segment is to remain, its deleted rows are removed too.
     """
     groups = [[index, index + 1, segment.live_bytes] for index, segment in enumerate(segments)]
     while len(groups) > max(segments_max, 1):
@@ -160,7 +169,9 @@ def choose_optimize(segments: Sequence[SegmentSize], segments_max: int) -> list[
 
 @dataclass(frozen=True, slots=True)
 class MergePlan:
-    """What is in the new segment: per old segment its live rows (None: all), in order, after those of the one before."""
+    """The contents of a merged segment: the source segments in order, and the live rows of each (None if
+    all are live).
+    """
 
     sources: tuple[LiveSegment, ...]
     live: tuple[np.ndarray | None, ...]
@@ -183,6 +194,7 @@ def plan_merge(sources: Sequence[LiveSegment]) -> MergePlan:
 
 
 def merged_hashes(plan: MergePlan) -> np.ndarray:
+    """Return the stored id hash of every row of the merged segment, in row order."""
     parts = []
     for source, live in zip(plan.sources, plan.live, strict=True):
         hashes = source.segment.hashes_by_row()
@@ -191,7 +203,7 @@ def merged_hashes(plan: MergePlan) -> np.ndarray:
 
 
 def moved_rows(plan: MergePlan, index: int, rows: Sequence[int]) -> list[int]:
-    """Where rows of the ``index``-th source, all live in the plan, are in the new segment."""
+    """Map rows of the ``index``-th source segment to their rows in the merged segment. All must be live in the plan."""
     first = sum(source.live_count for source in plan.sources[:index])
     live = plan.live[index]
     if live is None:
@@ -201,16 +213,17 @@ def moved_rows(plan: MergePlan, index: int, rows: Sequence[int]) -> list[int]:
 
 
 def merged_schema(plan: MergePlan, layout: Layout) -> pa.Schema:
-    """The columns any source has."""
+    """Return the schema of the merged segment: the union of the sources' columns."""
     return layout.stored_schema([source.segment.schema for source in plan.sources])
 
 
 def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch | KeptBlock]:
-    """The live rows as blocks; two of them are in memory at a time. Leaves are carried, or made if they lack.
+    """Yield the live rows of the merged segment as blocks, holding two in memory at a time. Missing sub-columns are
+    extracted.
 
-    A block that is all alive, at least half full and of the new segment's columns and codec stays as it is: its bytes
-    are copied. So no block but the last becomes smaller than half, and a merge of big segments costs what copying costs.
-    Batches are without ``_id`` if it is known to be the text of the key: making it took a third of the time.
+    A block that has no deletes, is at least half full, and already has the target columns and codec is copied byte for
+    byte. So only the last block can be less than half full, and merging large segments costs no more than copying them.
+    Batches omit ``_id`` if it is just the key as a string, because building it took a third of the time.
     """
     is_key = _ids_are_key(plan, schema, layout)
     kept_schema, schema = schema, _without_ids(schema) if is_key else schema
@@ -239,7 +252,7 @@ def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterat
             count += batch.num_rows
             size += batch.nbytes
             if count >= limits.SEGMENT_BLOCK_ROWS or size >= limits.SEGMENT_BLOCK_BYTES or is_keepable:
-                # Blocks of one size, so that each is big enough to be kept by the next merge.
+                # Make blocks of equal size, so that each is large enough for the next merge to copy unchanged.
                 *full, rest = blocks_of(pa.Table.from_batches(waiting, schema))
                 yield from full
                 waiting, count, size = [rest], rest.num_rows, rest.nbytes
@@ -248,7 +261,7 @@ def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterat
 
 
 def _ids_are_key(plan: MergePlan, schema: pa.Schema, layout: Layout) -> bool:
-    """Whether the sources say of all their rows that ``_id`` is the text of the number that is the key."""
+    """Return True if in every source segment ``_id`` is stored as the string form of the numeric primary key."""
     key = layout.key_source
     return key is not None and all(
         source.segment.key_source == key and source.segment.schema.field(key).type == schema.field(key).type
@@ -261,12 +274,12 @@ def _without_ids(schema: pa.Schema) -> pa.Schema:
 
 
 def _is_big(rows: int, size_bytes: int) -> bool:
-    """Whether so many rows are worth a block."""
+    """Return True if the rows fill at least half a block, by count or by size."""
     return rows >= limits.SEGMENT_BLOCK_ROWS // 2 or size_bytes >= limits.SEGMENT_BLOCK_BYTES // 2
 
 
 def blocks_of(table: pa.Table) -> Iterator[pa.RecordBatch]:
-    """A table as batches of one size, at most a block of rows, each contiguous; of fewer rows if they are big."""
+    """Split a table into equal, contiguous batches that respect the row and byte limits of a block."""
     bytes_a_row = table.nbytes // max(table.num_rows, 1) + 1
     rows_max = min(limits.SEGMENT_BLOCK_ROWS, max(limits.SEGMENT_BLOCK_BYTES // bytes_a_row, 1))
     blocks = -(-table.num_rows // rows_max)

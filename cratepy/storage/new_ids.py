@@ -1,8 +1,8 @@
-"""Whether a batch's ids are all new: the one question that an insert of some hundred rows has.
+"""Checks quickly whether all ids of a batch are new, which is the usual case for an insert.
 
-In: a shard's state and texts. Out: yes, or "cannot tell quickly": then each id is looked up. A module of its own because new ids are
-the rule, and for a few hundred of them neither a look at each (0.7 µs, and 0.5 per segment) nor the arrays of
-:func:`cratepy.storage.lookup.find_rows`, which say where each id is, are as fast as sets and one search per segment.
+If the check is inconclusive, the caller looks up each id. For a few hundred ids, sets and one search per segment are
+faster than both single lookups (0.7 µs, plus 0.5 per segment) and :func:`cratepy.storage.lookup.find_rows`, which also
+computes locations.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from cratepy.storage.segment import Segment
 
 
 def are_all_new(state: ShardState, ids: Sequence[str], hashes: np.ndarray | None = None) -> bool:
-    """Whether no id has a row, and none is there twice; False when in doubt. 0.3 µs an id and 20 ns per small segment.
+    """Return True if the ids are distinct and none has a row. May return False when in doubt.
 
-    ``hashes`` are the ids' if they are known.
+    Takes 0.3 µs per id, plus 20 ns per small segment. Pass ``hashes`` if the ids' hashes are already known.
     """
     buffers = [state.active] if state.frozen is None else [state.active, state.frozen]
     if len(set(ids)) < len(ids) or not all(buffer.rows_by_id.keys().isdisjoint(ids) for buffer in buffers):
@@ -37,14 +37,20 @@ def are_all_new(state: ShardState, ids: Sequence[str], hashes: np.ndarray | None
 
 
 def are_all_new_ids(state: ShardState, ids: Sequence[str]) -> bool:
-    """:func:`are_all_new` for ids of either kind."""
+    """Return True if the ids are distinct and none has a row.
+
+    Like :func:`are_all_new`, but also efficient for an ``IdArray``.
+    """
     if isinstance(ids, IdArray):
         return not ids.has_repeats and find_rows(state, ids).is_nowhere
     return are_all_new(state, ids)
 
 
 def _overlapping(state: ShardState, ids: Sequence[str]) -> list[Segment]:
-    """The segments that may have one of the ids. New rows mostly have higher numbers than all before them."""
+    """Return the segments whose id range overlaps that of ``ids``.
+
+    New rows usually have higher keys than all earlier ones.
+    """
     segments = [live.segment for live in state.segments]
     if not any(segment.id_bounds for segment in segments):
         return segments
@@ -55,7 +61,10 @@ def _overlapping(state: ShardState, ids: Sequence[str]) -> list[Segment]:
 
 
 def _has_any(segment: Segment, wanted: np.ndarray, ids: Sequence[str]) -> bool:
-    """Whether a row of the segment, dead or not, has one of the ids; ``wanted`` are their hashes as it keeps them."""
+    """Return True if any row of the segment, live or deleted, has one of the ids.
+
+    ``wanted`` are their stored hashes.
+    """
     hashes = np.frombuffer(segment.hashes, np.uint32)
     is_hit = hashes.take(hashes.searchsorted(wanted), mode="clip") == wanted
     if not np.count_nonzero(is_hit):

@@ -1,7 +1,7 @@
-"""Opening a shard copy: lay it out or find it, open its segments, do what its translogs say.
+"""Opens a shard copy: creates or finds its files, opens its segments and replays its translogs.
 
-In: a core that knows its directory. Out: the core as the last process left it, durable, and its rows visible. Which files
-there are, and what is damage, is :mod:`recovery`'s; this module puts the pieces together.
+Afterwards the copy is as the last process left it, with its rows durable and visible. :mod:`cratepy.storage.recovery`
+reads the files and detects corruption; this module orders the steps.
 """
 
 from __future__ import annotations
@@ -32,9 +32,11 @@ def open_copy(
     create: bool,
     following: Following | None,
 ) -> ShardFollower | None:
-    """Raises ShardFailed (damaged, not there) and OSError; of a copy that follows another one Diverged, too.
+    """Load a shard copy from its directory into ``core``. Return its follower if ``following`` is given (a replica),
+    otherwise None.
 
-    ``create``: one that is not there is made.
+    With ``create``, a missing copy is created. Raises ShardFailed if the copy is corrupt or missing, OSError, and for a
+    replica Diverged.
     """
     files, directory = core.files, core.directory
     started = core.clock.monotonic()
@@ -46,7 +48,7 @@ def open_copy(
     if named != (core.table_uuid, core.shard, core.allocation_id):
         raise ShardFailed(f"{directory} belongs to another shard copy: {named}")
     if not core.was_created:
-        # A process that was killed may have made names and not synced them; what goes now goes for good.
+        # A killed process may have left unsynced names. Sync them, so that the removals below are final.
         files.sync_directory(directory)
         recovery.remove_orphans(files, directory, manifest)
     core.primary_term = max(primary_term, manifest.primary_term)
@@ -60,7 +62,7 @@ def open_copy(
     core.keep_deletes()
     core.state = ShardState(WriteBuffer(), None, recovery.open_segments(files, directory, manifest, core.cache))
     core.terms = manifest.terms
-    # Of one that shall lead nobody has said yet what the others have, and its replay ends with a flush.
+    # A copy opened as primary does not yet know what the other copies have, and its replay ends with a flush.
     core.is_certain = core.was_created or following is not None
     follower = _replay(core, writer, maintainer, following)
     core.opened_seq_nos = (min(manifest.local_checkpoint, manifest.max_seq_no), core.max_seq_no)
@@ -73,12 +75,13 @@ def open_copy(
 def _replay(
     core: ShardCore, writer: ShardWriter, maintainer: ShardMaintainer, following: Following | None
 ) -> ShardFollower | None:
-    """In bounded memory: a buffer that is full becomes a segment, as when the rows were written.
+    """Replay the translogs and flush. Return the follower if the copy is a replica.
 
-    Then a flush, as Elasticsearch does: if an fsync of the log failed before the last process ended, the system shows
-    what it never wrote as if it were durable, and nothing that is acknowledged from now on may stand behind that.
+    Memory stays bounded, because a full buffer becomes a segment as it did during the original writes. A replica
+    applies only the operations up to the global checkpoint and keeps the rest in its log.
 
-    A copy that follows another one does what is confirmed and has the rest in its log, as when it was written.
+    The final flush follows Elasticsearch. If a translog fsync failed before the last process ended, the page cache may
+    show data that never reached the disk, and no newly acknowledged write may depend on that data.
     """
     replay = recovery.Replay(core.files, core.directory, core.manifest, is_new=core.was_created)
     is_parted = False
@@ -87,7 +90,7 @@ def _replay(
         for header, ids, rows, size in replay.operations(ends):
             last_seq_no = header.first_seq_no + len(ids) - 1
             if last_seq_no <= core.max_seq_no and replay.is_past_first:
-                continue  # A replica has logged it once more when it began a new translog.
+                continue  # A replica logged it again when it started a new generation.
             if following is not None and not following.has_confirmed(last_seq_no, header.primary_term):
                 is_parted = True
             if is_parted:
@@ -98,7 +101,7 @@ def _replay(
                 beside.refresh()
     core.log = ShardLog(core.files, core.directory, replay, max_seq_no=core.max_seq_no)
     core.is_open = True
-    # Nothing maps the translogs any more, so that a flush can let go of them.
+    # Drop the memory maps of the translogs, so that a flush can free them.
     del replay
     follower = None
     if following is not None:
@@ -108,7 +111,7 @@ def _replay(
     # Searches may have seen any of the replayed operations before the copy was closed.
     core.must_show = core.max_seq_no
     maintainer.refresh_if_possible()
-    # Nothing is left if the refresh was possible; else gets find the rows in the buffer.
+    # If the refresh succeeded there is nothing to index. Otherwise gets must find the rows in the buffer.
     writer.complete()
     if core.log.operations and not core.is_put_off:
         try:
@@ -119,9 +122,11 @@ def _replay(
 
 
 class _RefreshBeside:
-    """Makes segments of full buffers on a thread, while the next records are read: that takes twice as long as reading them.
+    """Refreshes on a separate thread while replay keeps reading, because building a segment takes twice as long as
+    reading its records.
 
-    One at a time, so no more than two buffers are in memory, as when the rows were written. A log that fits one needs no thread.
+    Only one refresh runs at a time, so at most two buffers are in memory. A log that fits in one buffer starts no
+    thread.
     """
 
     def __init__(self, core: ShardCore, maintainer: ShardMaintainer) -> None:
@@ -134,13 +139,13 @@ class _RefreshBeside:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """What it raised is the replay's error, unless that has one already."""
+        """Wait for the running refresh and raise its error, unless the replay has already failed."""
         self._threads.shutdown()
         if self._running is not None and kind is None:
             self._running.result()
 
     def refresh(self) -> None:
-        """Returns when the buffer is another one, or cannot be."""
+        """Start a background refresh, and return once the buffer is frozen or the refresh has given up."""
         if self._running is not None:
             self._running.result()
         is_frozen = threading.Event()
@@ -150,7 +155,7 @@ class _RefreshBeside:
     def _refresh(self, is_frozen: threading.Event) -> None:
         try:
             self._maintainer.refresh_if_possible(on_frozen=is_frozen.set)
-            # The flush that ends the replay waits for the disk; it may take the segments that are there already meanwhile.
+            # Start write-back of the new segment now, so that the flush at the end of the replay has less to wait for.
             for live in self._core.state.segments[-1:]:
                 self._core.files.begin_writing(self._core.directory / segment_name(live.segment.number) / COLUMNS)
         finally:

@@ -1,9 +1,7 @@
-"""The nouns of the storage seam: what a caller writes, what it hears back, what a shard tells about itself.
+"""Defines the data types of the storage interface: write batches and results, search requests, and shard statistics.
 
-In: batches of rows (or ids to delete) with the primary term of the writer. Out: which rows were refused and why, the
-sequence numbers and versions of the others, and the translog position to wait for. A module of its own because ``execution``
-speaks these words without knowing how a shard works. Semantics of versions and sequence numbers: CrateDB/Elasticsearch
-7 ("optimistic concurrency control"); a row that does not exist starts at version 1, also after a delete.
+The execution layer uses them without knowing how a shard works. Versions and sequence numbers follow CrateDB and
+Elasticsearch 7 ("optimistic concurrency control"). A new row starts at version 1, even after a delete.
 """
 
 from __future__ import annotations
@@ -17,28 +15,32 @@ from cratepy.model.search import TextQuery
 from cratepy.records import dataclass
 from cratepy.storage.plain_rows import PlainRow
 
-#: Why one row of a batch was not written: an ``insert`` of an id that exists; ``expected`` names another
-#: (seq_no, primary_term) than the row has; a ``delete`` of, or ``expected`` on, a row that does not exist.
+#: The reason why a row was not written. "duplicate": an ``insert`` of an existing id. "conflict": the row does not have
+#: the ``expected`` (seq_no, primary_term). "missing": a ``delete`` or an ``expected`` version for a row that does not
+#: exist.
 Refusal = Literal["duplicate", "conflict", "missing"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteBatch:
-    """Rows for one shard; they are decided on one by one, in order."""
+    """Rows to write to, or delete from, one shard. Each row is accepted or refused individually, in order."""
 
-    #: ``insert``: an id that exists is an error of that row. ``index``: the whole row replaces what is there.
+    #: ``insert`` refuses a row whose id exists. ``index`` replaces the existing row entirely.
     kind: Literal["insert", "index", "delete"]
     ids: Sequence[str]
-    #: Columns at rest (``c<oid>``, text as utf8), as many rows as ids; None for delete. Missing columns are NULL.
+    #: One row per id, in storage representation (columns ``c<oid>``, text as utf8), or None for a delete. Missing
+    #: columns are NULL.
     rows: pa.RecordBatch | PlainRow | None
     primary_term: int
-    #: (seq_no, primary_term) each row must have now, or None per row.
+    #: The (seq_no, primary_term) that each row must currently have, or None for a row without a condition.
     expected: Sequence[tuple[int, int] | None] | None = None
-    #: Names the write, so that a repeat is known even by a copy that was not the primary then; empty: it is never repeated.
+    #: The request id, by which any copy can recognize a retry, even after a failover. Empty if the write is never
+    #: retried.
     operation: str = ""
-    #: A mirror copies it from another table; refused once the table is no mirror any more.
+    #: True if the rows are copied into a mirror (the target table of a resize or subscription). Refused once the table
+    #: is not a mirror.
     is_mirrored: bool = False
-    #: The ``_version`` that each row has there.
+    #: For mirrored rows, the ``_version`` of each in the source table.
     versions: Sequence[int] | None = None
 
     def __post_init__(self) -> None:
@@ -50,22 +52,22 @@ class WriteBatch:
 
 @dataclass(frozen=True, slots=True)
 class WriteResult:
-    """What became of a batch. Nothing is durable before the store says so for ``position``."""
+    """The outcome of a write batch. It is not durable until the translog is synced up to ``position``."""
 
     position: int
-    #: (row of the batch, why), ascending; all other rows were written.
+    #: The (row index, reason) of each refused row, ascending. All other rows were written.
     failures: Sequence[tuple[int, Refusal]]
-    #: The written rows have consecutive sequence numbers from here, in the order of the batch.
+    #: The seq_no of the first written row. The others follow consecutively, in batch order.
     first_seq_no: int
-    #: One per row of the batch; 0 where the row was refused.
+    #: The new version of each row of the batch, or 0 if the row was refused.
     versions: Sequence[int]
-    #: The term they were written in: an earlier one if the write is a repeat.
+    #: The primary term in which the rows were written. For a retry, this can be an earlier term.
     primary_term: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentStats:
-    """One segment, for ``sys.segments``."""
+    """The statistics of one segment, for ``sys.segments``."""
 
     name: str
     rows: int
@@ -73,23 +75,23 @@ class SegmentStats:
     size_bytes: int
     is_committed: bool
     generation: int = 0
-    #: Number of the format it is written in.
+    #: The segment's file format version.
     format: int = 0
     files: int = 0
-    #: It is being rewritten by a merge.
+    #: True while a merge is rewriting it.
     is_merging: bool = False
-    #: Columns are compressed: written under the codec ``best_compression``.
+    #: True if columns are compressed, because it was written with the ``best_compression`` codec.
     is_compressed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardStats:
-    """A shard's numbers at one moment."""
+    """A snapshot of a shard copy's statistics."""
 
-    #: Live rows and dead rows of the segments, as of the last refresh.
+    #: The live and the deleted rows of the segments, as of the last refresh.
     docs: int
     deleted: int
-    #: Bytes of segments and translog on disk.
+    #: The size of the segments and the translog on disk.
     size_bytes: int
     buffered_rows: int
     buffered_bytes: int
@@ -109,56 +111,61 @@ class ShardStats:
     flush_s: float = 0.0
     merge_s: float = 0.0
     merged_bytes: int = 0
-    #: Merges that are running now.
+    #: The number of merges that are running.
     merges_running: int = 0
-    #: How long opening took, with the replay of the translog, and whether it began from nothing.
+    #: How long opening took, including translog replay, and whether the copy was newly created.
     opening_s: float = 0.0
     was_created: bool = False
-    #: What is wrong: why the copy failed, or what maintenance met last.
+    #: The reason why the copy failed, and the last maintenance error.
     failure: str | None = None
     last_error: str | None = None
 
 
-#: A value of a scalar column in a form that statistics compare: see :mod:`cratepy.storage.statistics`.
+#: A scalar value in the form that min/max statistics use; see :mod:`cratepy.storage.statistics`.
 Scalar = int | float | str | bool | None
 
 
 @dataclass(frozen=True, slots=True)
 class ColumnRange:
-    """What a filter's conjunct asks of one column. A scan skips blocks that cannot match; it never drops a row for it."""
+    """The condition that one conjunct of a filter puts on one column.
 
-    #: ``c<oid>``, a system column, or a leaf of an object.
+    A scan uses it only to skip blocks, never to filter rows.
+    """
+
+    #: ``c<oid>``, a system column, or a sub-column of an object.
     source: str
-    #: SQL values, both inclusive; None: open on that side. A strict comparison is given as an inclusive one.
+    #: The inclusive limits as SQL values, or None if unbounded. A strict comparison is widened to an inclusive one.
     minimum: Scalar = None
     maximum: Scalar = None
-    #: True: only NULL can match; False: NULL cannot. A bound alone already implies the latter.
+    #: True if only NULL can match, False if NULL cannot. Any limit already implies False.
     is_null: bool | None = None
-    #: The only values between the bounds that can match; empty: all can.
+    #: The only values within the limits that can match. If empty, any can.
     values: frozenset[Scalar] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchRequest:
-    """What to look for in the text indexes of a shard, and what to give of the rows that are found.
+    """A full-text search on one shard: the queries, and the columns to return for matching rows.
 
-    The answer is like that of a scan: live rows as of the last refresh, columns named by source, in-flight types. Beside
-    the sources of a scan there are two virtual ones. ``_match_<n>``: whether the row matches ``queries[n]`` (boolean,
-    never NULL). ``_score`` (real): the sum of the scores of those ``scored`` queries the row matches, 1.0 if no query is
-    scored, never NaN; comparable between the rows of a shard.
+    The result is like a scan's: live rows as of the last refresh, with columns named by source and in execution
+    representation. There are two extra virtual sources. ``_match_<n>`` (boolean, never NULL) says whether the row
+    matches ``queries[n]``. ``_score`` (real, never NaN) is the sum of the scores of the ``scored`` queries that the row
+    matches, or 1.0 if none is scored. Scores are comparable within a shard.
     """
 
     queries: tuple[TextQuery, ...]
-    #: So many queries, from the first, every row of the answer must match; the others only feed ``_match_<n>`` and
-    #: ``_score``. 0: all rows are answered.
+    #: The number of leading queries that every result row must match. The others only feed ``_match_<n>`` and
+    #: ``_score``. With 0, all rows are returned.
     required: int
     sources: tuple[str, ...]
-    #: None: all rows, in scan order. Else only that many, the best by (_score descending, scan order), in this order, in
-    #: one batch (none if nothing matches); the columns of no other row are read.
+    #: If None, return all rows in scan order. Otherwise return the top rows by (_score descending, scan order) in one
+    #: batch, or no batch if nothing matches. The columns of other rows are not read.
     limit: int | None = None
-    #: As in a scan, blocks only; not together with ``limit``, which would count rows that the filter drops.
+    #: Used to skip blocks, as in a scan. Not allowed with ``limit``, which would count rows that the filter drops
+    #: later.
     ranges: tuple[ColumnRange, ...] = ()
-    #: Ordinals of the queries that give a score. None: every MATCH; filters that only use the index score nothing.
+    #: The indexes of the queries that contribute to the score. None means every MATCH; filters that merely use the
+    #: index do not score.
     scored: tuple[int, ...] | None = None
 
     def __post_init__(self) -> None:
@@ -169,9 +176,9 @@ class SearchRequest:
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Smallest and largest value of a column over a shard's segments, dead rows included; None if not known.
+    """The minimum and maximum SQL value of a column over a shard's segments, including deleted rows.
 
-    Values are SQL values. Both are None, too, if all values are NULL.
+    They are None if they are unknown or all values are NULL.
     """
 
     minimum: int | float | str | bool | None

@@ -1,9 +1,8 @@
-"""Single rows as tuples: written, logged and read without Arrow, which wants 20 to 100 µs for an array of one value.
+"""Writes, logs and reads single rows as tuples, avoiding Arrow, which needs 20 to 100 µs for a one-element array.
 
-In: one row of SQL values and the schema at rest. Out: the same values by cell (:class:`PlainBlock`, a block of the write
-buffer that grows row by row), bytes for the log, and one Arrow batch for all rows of a block when they become a segment.
-A module of its own because the latency of a durable insert of one row is made here. The maker of a :class:`PlainRow` has checked
-that every value is one of its column (range, UTF-8): a conversion that failed later would fail the shard.
+This path determines the latency of a durable single-row insert. Rows accumulate in a :class:`TupleBlock` in the write
+buffer, and become one Arrow batch only when they are written to a segment. The creator of a :class:`TupleRow` must have
+validated every value (range, UTF-8), because a conversion that failed later would fail the shard.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from cratepy.model.types import DataType
 from cratepy.records import dataclass
 from cratepy.storage.cells import CellReader
 
-#: Estimated bytes of a value in memory, beside the bytes it has in the log.
+#: The estimated memory overhead of a value, in addition to its size in the translog.
 VALUE_BYTES: Final = 60
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -29,7 +28,10 @@ _decode = msgspec.msgpack.Decoder(list[Any]).decode
 
 @dataclass(frozen=True, slots=True)
 class PlainRow:
-    """One row: a SQL value per field of ``schema`` (fields ``c<oid>`` at rest); no objects among them, nor arrays of dates or numerics."""
+    """One row as a SQL value for each field of the storage schema ``schema``.
+
+    Objects and arrays of dates or numerics are not allowed.
+    """
 
     schema: pa.Schema
     values: Sequence[Any]
@@ -50,7 +52,7 @@ class PlainRow:
 
 
 def decode_plain_row(body: bytes | memoryview, schema: pa.Schema) -> PlainRow:
-    """Raises msgspec.MsgspecError or IndexError for what no writer of ours wrote."""
+    """Decode the body of a "row" translog record. Raises msgspec.MsgspecError or IndexError if it is malformed."""
     values = _decode(body)
     if len(values) != len(schema):
         raise IndexError(f"a row of {len(values)} values for {len(schema)} columns")
@@ -58,14 +60,14 @@ def decode_plain_row(body: bytes | memoryview, schema: pa.Schema) -> PlainRow:
 
 
 def plain_batch(schema: pa.Schema, rows: Sequence[Sequence[Any]]) -> pa.RecordBatch:
-    """Rows of SQL values as one batch at rest."""
+    """Convert rows of SQL values to one record batch in storage representation."""
     columns = zip(*rows, strict=True)
     arrays = [pa.array(_stored(column, field.type), field.type) for column, field in zip(columns, schema, strict=True)]
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
 def _stored(values: Sequence[Any], stored: pa.DataType) -> Sequence[Any]:
-    """SQL values as Arrow's constructor takes them; the types at rest tell enough, see :mod:`cratepy.model.arrow`."""
+    """Convert SQL values to what Arrow's constructor expects for the storage type. See :mod:`cratepy.model.arrow`."""
     if pa.types.is_date32(stored):
         return [None if value is None else value // MS_PER_DAY for value in values]
     if pa.types.is_decimal(stored):
@@ -74,9 +76,10 @@ def _stored(values: Sequence[Any], stored: pa.DataType) -> Sequence[Any]:
 
 
 class PlainBlock:
-    """Rows of one schema, one added at a time; read like a :class:`~cratepy.storage.blocks.Block`.
+    """A block of tuple rows with one schema that grows row by row, and is read like a
+    :class:`~cratepy.storage.blocks.Block`.
 
-    One thread adds, any thread reads the rows it knows of.
+    One thread appends; any thread may read the rows that it knows to exist.
     """
 
     __slots__ = ("_places", "readers", "rows", "schema")
@@ -84,7 +87,7 @@ class PlainBlock:
     def __init__(self, schema: pa.Schema) -> None:
         self.schema = schema
         self.rows: list[Sequence[Any]] = []
-        #: By source, as of a Block.
+        #: The cell readers created so far, by source.
         self.readers: dict[str, CellReader] = {}
         self._places = {name: place for place, name in enumerate(schema.names)}
 
@@ -94,7 +97,7 @@ class PlainBlock:
 
     @property
     def batch(self) -> pa.RecordBatch:
-        """The rows as of now; made anew each time."""
+        """Build a record batch of the current rows. The result is not cached."""
         return plain_batch(self.schema, self.rows)
 
     def reader(self, source: str, data_type: DataType) -> CellReader:
@@ -106,7 +109,7 @@ class PlainBlock:
         return reader
 
     def document(self, row: int, layout: Any) -> dict[str, Any]:
-        """The row as an object of its columns that are not NULL, as ``_doc`` shows it."""
+        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
         values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
         return {name: value for name, value in values if value is not None}
 

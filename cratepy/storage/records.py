@@ -1,14 +1,13 @@
-"""What a translog record says: an operation on rows, or a schema that later records of the file refer to.
+"""Encodes and decodes translog records. A record holds operations on rows, or a schema that later records refer to.
 
-In: a decided batch (ids, versions, first seq_no, rows). Out: bytes, and back. Rows are one Arrow IPC message *without*
-its schema (4 µs for a row of eight columns, and zero-copy for ten thousand); the schema is its own record, once per file
-and schema. A record is complete in itself otherwise: a copy that applies records in order is the same shard.
+Rows are one Arrow IPC message *without* its schema (4 µs for a row of eight columns, and zero-copy for ten thousand
+rows). Each schema is a separate record, written once per file. Otherwise records are self-contained: applying them in
+order reproduces the shard.
 
-    payload  header length (u32) | header (msgpack array) | body
+  payload: header length (u32) | header (msgpack array) | body
 
-A batch with many ids has them as the last column of its body instead of in its header (kind ``rows``).
-The body of a single row may be the msgpack array of its SQL values instead (kind ``row``, see
-:mod:`cratepy.storage.plain_rows`).
+A large batch stores its ids as the last column of the body instead of in the header (kind ``rows``). The body of a
+single row may be a msgpack array of its SQL values (kind ``row``, see :mod:`cratepy.storage.plain_rows`).
 """
 
 from __future__ import annotations
@@ -25,21 +24,21 @@ from cratepy.storage.operations import Refusal
 
 _ID: Final = "_id"
 _LENGTH: Final = struct.Struct("<I")
-#: ``schema`` of an operation without rows.
+#: The schema ordinal of a record without rows.
 NO_SCHEMA: Final = -1
 
 
 class RecordHeader(msgspec.Struct, frozen=True, array_like=True):
-    """The small part of a record. ``schema``: the ordinal this record defines or refers to."""
+    """The header of a translog record. ``schema`` is the schema ordinal that the record defines or refers to."""
 
     kind: Literal["index", "rows", "row", "delete", "schema", "mark", "birth"]
     schema: int = NO_SCHEMA
     first_seq_no: int = -1
     primary_term: int = 0
     ids: list[str] = []
-    #: One per id; a single number stands for all of them.
+    #: The version of each id. A single number applies to all of them.
     versions: list[int] | int = 1
-    #: The name of a write that may be repeated, and which of its rows were refused; left out if it has none.
+    #: The request id of a retryable write, and its refused rows. Both are omitted if there is no request id.
     operation: str = ""
     refused: list[tuple[int, Refusal]] = []
 
@@ -55,7 +54,7 @@ def _encode_header(header: RecordHeader) -> bytes:
 
 _decode_header = msgspec.msgpack.Decoder(RecordHeader).decode
 
-#: The record that ``close`` writes, see :mod:`cratepy.storage.translog`.
+#: The record that ``close`` writes; see :mod:`cratepy.storage.translog`.
 MARK: Final = _LENGTH.pack(len(_encode_header(RecordHeader("mark")))) + _encode_header(RecordHeader("mark"))
 
 
@@ -65,7 +64,7 @@ def encode_schema(ordinal: int, schema: pa.Schema) -> bytes:
 
 
 def encode_birth(manifest: bytes) -> bytes:
-    """The first record of a new copy: the manifest it has until its first flush."""
+    """Encode the creation record of a new shard copy, which holds its manifest until the first flush."""
     header = _encode_header(RecordHeader("birth"))
     return b"".join((_LENGTH.pack(len(header)), header, manifest))
 
@@ -82,7 +81,10 @@ def encode_operation(
     operation: str = "",
     refused: Sequence[tuple[int, Refusal]] = (),
 ) -> bytes:
-    """An insert is recorded as an index: by then it is decided."""
+    """Encode a record of written or deleted rows.
+
+    An insert is recorded as an index operation, since uniqueness was already checked.
+    """
     header = RecordHeader(
         kind,
         schema,
@@ -104,7 +106,7 @@ def encode_record(header: RecordHeader, body: pa.Buffer | bytes | memoryview) ->
 def encode_row(
     id: str, body: bytes, *, schema: int, seq_no: int, primary_term: int, version: int, operation: str = ""
 ) -> bytes:
-    """:func:`encode_operation` of one plain row."""
+    """Encode a record of one tuple row. A fast path for :func:`encode_operation`."""
     versions = 1 if version == 1 else (version,)
     if operation:
         header = _encode(("row", schema, seq_no, primary_term, (id,), versions, operation, ()))
@@ -114,19 +116,22 @@ def encode_row(
 
 
 def decode_record(payload: bytes | memoryview) -> tuple[RecordHeader, bytes | memoryview]:
-    """Header and body; raises msgspec.MsgspecError or struct.error for what no writer of ours wrote."""
+    """Split a record into its header and body. Raises msgspec.MsgspecError or struct.error if it is malformed."""
     (length,) = _LENGTH.unpack_from(payload)
     end = _LENGTH.size + length
     return _decode_header(payload[_LENGTH.size : end]), payload[end:]
 
 
 def decode_rows(body: bytes | memoryview, schema: pa.Schema) -> pa.RecordBatch:
-    """The rows, copied out of the file: a record's offset in it is not aligned for Arrow."""
+    """Decode a record body into a batch.
+
+    The bytes are copied, because records in the file are not aligned for Arrow.
+    """
     return pa.ipc.read_record_batch(pa.py_buffer(bytes(body)), schema)
 
 
 def schema_with_ids(schema: pa.Schema) -> pa.Schema:
-    """The columns of rows as a ``rows`` record has them."""
+    """Return the schema with an id column appended, as used by ``rows`` records."""
     return schema.append(pa.field(_ID, pa.string()))
 
 
@@ -135,7 +140,7 @@ def batch_with_ids(rows: pa.RecordBatch, ids: IdArray, schema: pa.Schema) -> pa.
 
 
 def split_ids(batch: pa.RecordBatch) -> tuple[pa.RecordBatch, IdArray]:
-    """Rows and ids of a ``rows`` record."""
+    """Split the batch of a ``rows`` record into its rows and its ids."""
     last = batch.num_columns - 1
     if last < 0 or batch.schema.field(last).name != _ID:
         raise pa.ArrowInvalid("a batch without ids")

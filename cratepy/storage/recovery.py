@@ -1,9 +1,10 @@
-"""Opening a shard copy: from files to a state that goes on where the last process stopped.
+"""Recovers a shard copy from its files: reads the manifest, opens the segments and replays the translogs in order.
 
-In: the shard's directory. Out: the manifest, its segments, and the operations of the translogs in order. A new copy is
-one file, the first translog, whose first record holds the first manifest: one file to sync instead of two and a rename.
-What the manifest does not name is a left-over of a crash and removed. Damage is refused with ShardFailed naming the file; only
-the tail of the last translog, which was never acknowledged, is cut.
+A new copy is a single file, the first translog, whose creation record holds the first manifest. That needs one sync
+instead of two and a rename.
+
+Files that the manifest does not list are leftovers of a crash and are removed. Corruption raises ShardFailed with the
+file's name. Only the tail of the last translog, which was never acknowledged, is truncated.
 """
 
 from __future__ import annotations
@@ -33,19 +34,19 @@ from cratepy.storage.records import RecordHeader, decode_record, decode_rows, de
 
 logger = logging.getLogger(__name__)
 
-#: Header, ids, rows (None: deletes), bytes.
+#: A replayed record: its header, ids, rows (None for deletes) and size in bytes.
 Operation = tuple[RecordHeader, Sequence[str], pa.RecordBatch | PlainRow | None, int]
-#: Single rows that replay puts into one batch.
+#: The maximum number of single rows that replay combines into one batch.
 _GATHERED_ROWS_MAX: Final = 4_096
-#: Written into a new shard's directory before anything else is durable in it.
+#: The generation of the first translog, which is the first durable file in a new shard's directory.
 _FIRST_TRANSLOG: Final = 1
 
 
 def create_if_missing(files: FileSystem, directory: Path, first: Manifest, *, file_id: bytes) -> bool:
-    """Lay out an empty shard copy if there is none; what an interrupted attempt left is removed first.
+    """Create an empty shard copy unless one exists, and return True if the copy is new.
 
-    What is in the directory is durable on return, the names above it are not: they are the store's. Returns whether
-    there is nothing to open.
+    Leftovers of an interrupted attempt are removed first. On return the directory's contents are durable; the store
+    syncs the directories above it.
     """
     assert first.translog_generation == _FIRST_TRANSLOG
     birth = encode_birth(manifests.encode_payload(first))
@@ -57,7 +58,7 @@ def create_if_missing(files: FileSystem, directory: Path, first: Manifest, *, fi
             return False
         if _is_born_again(files, directory, names):
             return True
-        # Durable before a new log is: nothing of the interrupted attempt may come back beside it.
+        # Make the removals durable first, so that no leftover can reappear next to the new translog.
         for name in names:
             remove = files.remove_tree if name.startswith(segments.PREFIX) else files.unlink
             remove(directory / name)
@@ -67,18 +68,19 @@ def create_if_missing(files: FileSystem, directory: Path, first: Manifest, *, fi
 
 
 def _is_finished(files: FileSystem, directory: Path, names: Sequence[str], birth: bytes) -> bool:
-    """Whether the copy was finished: nothing is appended and no other file is made before."""
+    """Return True if the copy's creation was completed. Any further record or file proves that it was."""
     first = translogs.translog_name(_FIRST_TRANSLOG)
     if first not in names:
-        return manifests.NAME in names  # The first log outlives everything but the manifest of the first flush.
+        return manifests.NAME in names  # The first translog is removed only after a manifest exists.
     return len(names) > 1 or files.size(directory / first) > translogs.created_bytes(birth)
 
 
 def _is_born_again(files: FileSystem, directory: Path, names: Sequence[str]) -> bool:
-    """Make a copy that is nothing but its birth durable; False if it is not even that.
+    """If the directory holds only a translog with its creation record, rewrite and fsync it, and return True. Otherwise
+    return False.
 
-    If the sync of it failed, the system shows what it never wrote as if it were durable, so it is written once more: in its
-    place, because a name that is removed and made again may bring back an older directory.
+    If the original sync failed, the page cache may show data that never reached the disk. The file is rewritten in
+    place, because removing and recreating a name could bring back an older directory after a crash.
     """
     if list(names) != [translogs.translog_name(_FIRST_TRANSLOG)]:
         return False
@@ -89,7 +91,7 @@ def _is_born_again(files: FileSystem, directory: Path, names: Sequence[str]) -> 
         if len(payloads) != 1 or reader.has_tail or decode_record(payloads[0])[0].kind != "birth":
             return False
     except (ShardFailed, msgspec.MsgspecError, struct.error):
-        return False  # Torn: nothing of it was ever durable.
+        return False  # The file is torn, so it was never durable.
     file = files.append(path, at=0)
     try:
         file.write(reader.good_bytes())
@@ -101,7 +103,7 @@ def _is_born_again(files: FileSystem, directory: Path, names: Sequence[str]) -> 
 
 
 def read_current(files: FileSystem, directory: Path) -> Manifest:
-    """The manifest, or of a copy that was never flushed the first record of its log. Raises ShardFailed."""
+    """Return the copy's manifest, or the one in its creation record if it was never flushed. Raises ShardFailed."""
     born = None if files.exists(directory / manifests.NAME) else _read_birth(files, directory)
     return manifests.read_manifest(files, directory) if born is None else born
 
@@ -114,6 +116,7 @@ def read_last_seq_no(files: FileSystem, directory: Path) -> int:
 
 
 def _read_birth(files: FileSystem, directory: Path) -> Manifest | None:
+    """Return the manifest in the first translog's creation record, or None if that file or kind of record is absent."""
     path = directory / translogs.translog_name(_FIRST_TRANSLOG)
     if not files.exists(path):
         return None
@@ -139,13 +142,14 @@ def open_segments(
 
 
 def deletes_generation(name: str) -> int:
+    """Return the generation number in the name of a deletes file."""
     return int(name.removeprefix(segments.DELETES_PREFIX))
 
 
 def remove_orphans(files: FileSystem, directory: Path, manifest: Manifest, *, spared: Iterable[int] = ()) -> None:
-    """Remove files and segments that no manifest names: a crash left them, or they were merged away.
+    """Remove the files and segments that the manifest does not list, which a crash left behind or a merge replaced.
 
-    ``spared``: segments that are being written just now.
+    ``spared`` are the numbers of uncommitted segments to keep, because they are in use or being written.
     """
     kept_names = {segments.segment_name(number) for number in spared}
     live = {segments.segment_name(entry.number): entry for entry in manifest.segments}
@@ -172,15 +176,20 @@ def remove_orphans(files: FileSystem, directory: Path, manifest: Manifest, *, sp
 def translog_generation(name: str) -> int:
     number = name.removeprefix(translogs.PREFIX)
     if not number.isdecimal():
-        raise ShardFailed(f"{name} is no translog's name")
+        raise ShardFailed(f"{name} is not a valid translog file name")
     return int(number)
 
 
 class Replay:
-    """The translogs of a shard from the manifest's generation on. Iterate over :meth:`operations`, then :meth:`resume`."""
+    """Reads a shard's translogs from the manifest's generation on.
+
+    Iterate over :meth:`operations`, then call :meth:`resume`.
+    """
 
     def __init__(self, files: FileSystem, directory: Path, manifest: Manifest, *, is_new: bool) -> None:
-        """``is_new``: it was laid out just now, so nothing that is read can be in the system's cache alone."""
+        """Find the translog files. ``is_new`` means that the copy was just created, so everything read is known to be
+        durable.
+        """
         self._files = files
         self._directory = directory
         self._is_new = is_new
@@ -200,13 +209,13 @@ class Replay:
 
     @property
     def is_past_first(self) -> bool:
-        """Whether another translog than the oldest is being read."""
+        """Return True if replay has moved past the oldest translog generation."""
         return self._last is not None
 
     def operations(self, ends: Collection[int] = ()) -> Iterator[Operation]:
-        """(header, ids, rows, bytes) in the order they were written; raises ShardFailed for damage.
+        """Yield (header, ids, rows, size) for each record in write order. Raises ShardFailed on corruption.
 
-        Single rows are given as batches, but never across one of the ``ends``: the last sequence numbers of something.
+        Consecutive single rows are combined into batches, but a batch never continues past a seq_no in ``ends``.
         """
         return _gathered(self._operations(), ends)
 
@@ -216,7 +225,7 @@ class Replay:
             data = memoryview(self._files.map(path))
             reader = translogs.TranslogReader(data, path=str(path), generation=generation)
             if reader.is_blank:
-                # Only the newest file can be without a header: its predecessor's records go on being the last ones.
+                # Only the newest file may lack a header. The previous file's records are then the last ones.
                 if generation != self._generations[-1] or generation == self._generations[0]:
                     raise ShardFailed(f"{path} is damaged: it has no header")
                 continue
@@ -250,11 +259,12 @@ class Replay:
                 raise ShardFailed(f"{path} is damaged: record at byte {reader.end}: {error}") from error
 
     def resume(self) -> translogs.TranslogWriter:
-        """The last translog, cut to its good records and durable, ready to be appended to; after a torn one the next.
+        """Truncate the last translog to its valid records, make it durable, and return a writer for further records.
 
-        Behind a torn record there may be good ones that were never acknowledged. They are cut off, but a disk that brings
-        back what a sector held before would show them again behind new records of the same file: so no new record
-        is written there. The name of the next file is durable before the cut, so that a crash in between is noticed.
+        If the file was torn, writing continues in a new generation. Valid but unacknowledged records may follow a torn
+        one. They are truncated, but a disk that restores old sector contents could expose them again after new records
+        in the same file. The new file's name is made durable before the truncation, so that a crash in between is
+        detected.
         """
         last = self._last
         assert last is not None
@@ -264,8 +274,8 @@ class Replay:
             newest += 1
             self._files.create(self._directory / translogs.translog_name(newest)).close()
             self._files.sync_directory(self._directory)
-        # If a sync of the file had failed, it would be shown as if it were durable. Rows that were read are flushed into
-        # segments after this; a log without rows is written once more, so that the first row's sync takes all of it along.
+        # After a failed sync the page cache may show data that is not on disk. Replayed rows are flushed to segments
+        # afterwards. A log without rows is rewritten instead, so that the next sync covers all of it.
         is_rewritten = not self._is_new and not self.operation_count
         path = self._directory / translogs.translog_name(self._last_generation)
         file = self._files.append(path, at=0 if is_rewritten else None)
@@ -273,8 +283,8 @@ class Replay:
             file.write(last.good_bytes())
         if last.has_tail:
             file.truncate(last.end)
-        # What was read is shown to clients from now on, so it must not be lost by the next power cut. And the beginning
-        # must be durable before any record is behind it, which a record that knows of a sync says.
+        # Clients will see what was replayed, so it must survive a power cut. The start of the file must also be durable
+        # before any record follows it; a record that reports an earlier sync proves that it is.
         is_synced = bool(self.operation_count or last.has_tail or newest != self._last_generation)
         is_synced = is_synced or (is_rewritten and not last.known_durable)
         if is_synced:
@@ -287,7 +297,7 @@ class Replay:
         return writer
 
     def _next(self, generation: int, before: bytes) -> translogs.TranslogWriter:
-        """A new translog behind the last one, with a file id of its own."""
+        """Create the next translog generation, with a file id derived from the previous one."""
         file_id = xxhash.xxh3_128_digest(before + generation.to_bytes(8, "little"))
         writer = translogs.create_translog(self._files, self._directory, generation=generation, file_id=file_id)
         writer.synced = writer.end
@@ -297,18 +307,18 @@ class Replay:
 
 
 def _readable(rows: pa.RecordBatch, path: str) -> pa.RecordBatch:
-    """The same rows; texts that are not UTF-8 are mended. Earlier versions logged such texts of COPY FROM."""
+    """Return the rows with invalid UTF-8 strings repaired. Earlier versions logged such strings from COPY FROM."""
     bad = [place for place, array in enumerate(rows.columns) if not is_utf8(array)]
     for place in bad:
         array, name = rows.column(place), rows.schema.names[place]
         for why in bad_texts(array).values():
-            logger.warning("%s: a text of column %s is mended, bytes are written as \\xNN: %s", path, name, why)
+            logger.warning("%s: repaired invalid UTF-8 in column %s, bytes are written as \\xNN: %s", path, name, why)
         rows = rows.set_column(place, rows.schema.field(place), mended(array))
     return rows
 
 
 def _gathered(operations: Iterator[Operation], ends: Collection[int]) -> Iterator[Operation]:
-    """The same with neighbouring new rows as one batch: what a batch costs, each of its rows does not cost again."""
+    """Combine consecutive single-row inserts into batches, so that the per-batch cost is not paid for every row."""
     ids: list[str] = []
     values: list[Sequence[Any]] = []
     schema: pa.Schema | None = None

@@ -1,6 +1,6 @@
-"""A shard copy among the other copies of its shard: follows one, takes over from it, and feeds those that follow.
+"""Provides the replication interface of a shard copy: following a primary, being promoted, and feeding replicas.
 
-A copy that follows another one is written to by :mod:`follower` alone, and not read.
+A replica is written only by :mod:`cratepy.storage.follower`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from cratepy.storage.manifest import Manifest
 
 
 class ShardReplication:
-    """See the module. Safe on all threads."""
+    """The replication operations of one shard copy, as primary or as replica. Thread-safe."""
 
     def __init__(self, core: ShardCore, maintainer: ShardMaintainer, follower: ShardFollower | None) -> None:
         self._core = core
@@ -30,18 +30,18 @@ class ShardReplication:
 
     @property
     def is_following(self) -> bool:
-        """Whether it takes the operations of another copy."""
+        """Return True if the copy is a replica that applies a primary's operations."""
         return self._follower is not None and not self._has_led
 
     @property
     def certain_seq_no(self) -> int:
-        """Of a copy that was opened to lead: the last operation that other complete copies surely have."""
+        """Return the last seq_no that was known to be on all in-sync copies when this copy was opened as primary."""
         return self._core.opened_seq_nos[0]
 
     def lead(self, primary_term: int) -> int:
-        """Of a copy that follows: be the primary from now on. Returns the last operation that is known to be confirmed.
+        """Promote this replica to primary, and return the last known global checkpoint.
 
-        Raises StaleRouting, ShardFailed.
+        Raises StaleRouting and ShardFailed.
         """
         assert self._follower is not None
         confirmed = self._follower.lead(primary_term)
@@ -49,17 +49,24 @@ class ShardReplication:
         return confirmed
 
     def resign(self) -> None:
-        """Another copy leads: no write or read finds anything here any more. It has to be closed, and opened to follow."""
+        """Stop acting as the primary, because another copy has taken over.
+
+        The copy must then be closed and reopened as a replica.
+        """
         self._core.is_leading = False
 
     def hold_writes(self, seconds: float) -> None:
-        """Another copy is about to lead: refuse writes with StaleRouting for a moment, so that none is in flight then."""
+        """Refuse writes with StaleRouting for ``seconds``, so that none is in flight when another copy becomes the
+        primary.
+        """
         core = self._core
         with core.write_lock:
             core.held_until = core.clock.monotonic() + seconds
 
     def confirm_with(self, confirmation: Confirmation | None) -> None:
-        """Other copies count from now on, or none does any more."""
+        """Install the global checkpoint tracker and the log feed for replicas, or remove both if the
+        argument is None.
+        """
         core = self._core
         with core.write_lock:
             core.is_certain = False
@@ -67,67 +74,86 @@ class ShardReplication:
             core.log.feed = None if confirmation is None else core.log.feed or LogFeed(after=core.log.tail[1])
 
     def lead_alone(self) -> None:
-        """No other copy is complete: there is nobody who could lack an operation."""
+        """Record that this primary is the only in-sync copy, so all its operations count as replicated."""
         self._core.is_certain = True
 
     def lineage(self) -> Lineage:
-        """What a copy that follows this one is compared with."""
+        """Return this copy's primary term history, which a replica compares its own against."""
         core = self._core
         with core.write_lock:
             return Lineage(core.terms, core.max_seq_no)
 
     def log_reader(self, *, after: int) -> LogReader:
-        """The operations behind this one, for a replica. Raises StaleRouting if no other copies count any more: another one leads."""
+        """Return a reader of the operations after seq_no ``after``, for a replica.
+
+        Raises StaleRouting if replicas are no longer tracked.
+        """
         core = self._core
         feed = core.log.feed
         if feed is None:
-            raise StaleRouting(f"{core} feeds no replicas any more")
+            raise StaleRouting(f"{core} no longer sends operations to replicas")
         return LogReader(core.files, core.directory, core.log, feed, after=after)
 
     def forget_history(self, seq_no: int) -> None:
-        """All replicas that keep up have the operations up to this one."""
+        """Drop the operations up to ``seq_no`` from the in-memory log feed, because all caught-up
+        replicas have them.
+        """
         if self._core.log.feed is not None:
             self._core.log.feed.forget(seq_no)
 
     def follow(self, following: Following, *, primary_term: int) -> int:
-        """See :meth:`ShardFollower.follow`. For a worker thread."""
+        """Start following a primary, and return the last seq_no that both copies have.
+
+        Call on a worker thread. See :meth:`ShardFollower.follow`.
+        """
         assert self._follower is not None
         return self._follower.follow(following, primary_term=primary_term)
 
     def take(self, frame: Frame | None, *, primary_term: int, confirmed: int, shown: int = -1) -> int:
-        """See :meth:`ShardFollower.take`."""
+        """Log a batch of the primary's operations, and return the translog position to sync before acknowledging.
+
+        See :meth:`ShardFollower.replicate`.
+        """
         assert self._follower is not None
         return self._follower.take(frame, primary_term=primary_term, confirmed=confirmed, shown=shown)
 
     @property
     def was_complete(self) -> bool:
-        """Whether nothing was found when it was opened that other complete copies may lack."""
+        """Return True if every operation found when the copy was opened was known to be on all in-sync copies."""
         certain, found = self._core.opened_seq_nos
         return certain == found
 
     @property
     def is_certain(self) -> bool:
-        """Of a copy that follows: whether all that was done here is confirmed. Files may bring operations that are not yet."""
+        """Return True if everything applied on this replica is at or below the global checkpoint.
+
+        Recovered files can be ahead of it.
+        """
         return self._core.is_certain
 
     @property
     def logged_seq_no(self) -> int:
-        """Of a copy that follows: the last operation that it has."""
+        """Return the seq_no of the last operation logged on this copy, whether or not it is applied."""
         return self._core.max_seq_no if self._follower is None else self._follower.last_seq_no
 
     def hold(self) -> Manifest:
-        """Keep the files of the last flush, and all operations since, until :meth:`release`. For a worker thread."""
+        """Pin the files of the last flush and all later operations until :meth:`unpin_files`, and return the manifest.
+
+        Call on a worker thread.
+        """
         return self._maintainer.hold()
 
     def pieces(self, name: str, size: int) -> Iterator[bytes]:
-        """A file of the manifest that :meth:`hold` gave, in pieces. For a worker thread."""
+        """Yield a pinned file in chunks of ``size`` bytes. Call on a worker thread."""
         core = self._core
         return core.files.chunks(core.directory / name, size)
 
     def release(self) -> None:
-        """For a worker thread. Raises OSError."""
+        """Release the files that :meth:`pin_files` pinned. Call on a worker thread. Raises OSError."""
         self._maintainer.release()
 
     def may_have_forgotten(self, operation: str, *, since: float) -> bool:
-        """Whether a named write that was sent first at this time may have been done without being known here any more."""
+        """Return True if a write request first sent at ``since`` may have been applied but is no longer in the
+        deduplication table.
+        """
         return self._core.done.may_lack(operation, since=since)

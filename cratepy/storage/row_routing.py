@@ -1,4 +1,4 @@
-"""The routing texts of rows at rest: what tells their shard when the number of shards has changed since they were placed."""
+"""Computes the routing values of stored rows, which determine their new shard when the number of shards changes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cratepy.storage.stored_subcolumns import shred
 
 
 def routing_texts(definition: TableDefinition, ids: pa.StringArray, rows: pa.RecordBatch) -> pa.StringArray:
-    """Per row the text of its CLUSTERED BY value, or its id if there is none."""
+    """Return each row's CLUSTERED BY value as a string, or its id if it has none."""
     part = routing_column(definition)
     if part is None or f"c{part.oid}" not in rows.schema.names:
         return ids

@@ -1,7 +1,7 @@
-"""Sequence number, primary term and version of each row of a chunk of the write buffer.
+"""Stores the seq_no, primary term and version of each row in a chunk of the write buffer.
 
-In: what a write was given. Out: numbers by row, and arrays for the next segment. A module of its own because a batch's are a range or
-all the same: three arrays for each batch, joined later, were a fifteenth of a replay.
+For a batch these are usually a range or a constant, and are kept in that form. Building three arrays per batch and
+concatenating them later took a fifteenth of a replay.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cratepy.records import dataclass
 
 @dataclass(frozen=True, slots=True)
 class _Same:
-    """A number that all rows of a chunk have."""
+    """A sequence in which all ``count`` elements have the same value."""
 
     value: int
     count: int
@@ -30,12 +30,12 @@ class _Same:
         return self.count
 
 
-#: One per row; a batch's are a range or all the same.
+#: One integer per row. For a batch this is usually a range or a constant.
 Numbers = Union["array[int]", np.ndarray, range, _Same]
 
 
 def _joined(parts: Sequence[Numbers]) -> np.ndarray:
-    """All of them, one after the other (int64)."""
+    """Concatenate integer sequences into one int64 array."""
     same = [part for part in parts if isinstance(part, _Same)]
     if len(same) == len(parts) and len({part.value for part in same}) == 1:
         return np.full(sum(map(len, same)), same[0].value, dtype=np.int64)
@@ -55,14 +55,17 @@ def array_of(numbers: Numbers) -> np.ndarray:
 
 @dataclass(frozen=True, slots=True)
 class RowVersions:
-    """Sequence number, primary term and version of each row of a chunk; ``array`` where rows are added one by one."""
+    """The seq_no, primary term and version of each row in a chunk.
+
+    The fields are of type ``array`` if rows are appended one by one.
+    """
 
     seq_nos: Numbers
     primary_terms: Numbers
     versions: Numbers
 
     def append(self, head: tuple[int, int, int]) -> None:
-        """One more row, where rows are added one by one."""
+        """Append one row's (seq_no, primary_term, version). The fields must be of type ``array``."""
         seq_nos, primary_terms, versions = self.seq_nos, self.primary_terms, self.versions
         assert type(seq_nos) is array
         assert type(primary_terms) is array
@@ -73,7 +76,10 @@ class RowVersions:
 
     @staticmethod
     def of_batch(first_seq_no: int, primary_term: int, versions: Sequence[int] | int, count: int) -> RowVersions:
-        """``versions``: a single number stands for all of them."""
+        """Create the row versions of a batch with consecutive seq_nos.
+
+        A single number in ``versions`` applies to all rows.
+        """
         return RowVersions(
             range(first_seq_no, first_seq_no + count),
             _Same(primary_term, count),

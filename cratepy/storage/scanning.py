@@ -1,9 +1,10 @@
-"""Scans: the live rows of a shard's segments as record batches, as of the last refresh.
+"""Scans the live rows of a shard's segments, as of the last refresh.
 
-In: the segments of one state, sources. Out: one batch per block, columns named by source, in-flight types. The batches
-are stable while writes go on: segments never change, and which rows are dead was fixed by the refresh. Beside the stored
-sources a scan gives ``_doc`` and ``_raw`` (made of all columns of a row: slow, 0.3 µs a cell), ``_uid``, ``_docid`` and ``_score`` (1.0: every row of
-a scan matches alike, as in CrateDB).
+Each block gives one batch, with columns named by source and in execution representation. Concurrent writes do not
+affect a scan, because segments are immutable and the refresh fixed which rows are deleted.
+
+Besides the stored sources, a scan provides ``_doc`` and ``_raw`` (built from all columns, which is slow: 0.3 µs per
+cell), ``_uid``, ``_docid`` and ``_score`` (always 1.0, as in CrateDB).
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.stored import SegmentDamaged, StoredBlock
 from cratepy.storage.stored_subcolumns import subcolumn_in_flight
 
-#: Rows whose documents are in memory as Python objects at a time.
+#: The number of documents held in memory as Python objects at a time.
 _DOCUMENTS_AT_ONCE: Final = 4_096
-#: So few values of a block are read one by one, sooner than its column is decoded.
+#: Up to this many values of a block are read one by one instead of decoding the column.
 _CELLS_MAX: Final = 32
 T = TypeVar("T")
 _encode_lines: Final = msgspec.json.Encoder().encode_lines
@@ -39,18 +40,21 @@ _encode_lines: Final = msgspec.json.Encoder().encode_lines
 
 @dataclass(slots=True)
 class LiveBlock:
-    """The live rows of one block as of one refresh. A column is decoded when somebody asks for it; places count live rows."""
+    """The live rows of one block as of one refresh.
+
+    Columns are decoded on demand. Row positions count live rows only.
+    """
 
     live: LiveSegment
     index: int
-    #: Which of the stored rows live; None: all.
+    #: The stored positions of the live rows, or None if all rows are live.
     selection: np.ndarray | None
     row_count: int
-    #: How many live rows of the shard come before.
+    #: The number of the shard's live rows that precede this block.
     first: int
     layout: Layout
     cache: ColumnCache
-    #: Fails the copy, and gives what is to be raised.
+    #: Fails the shard copy on corruption and returns the error to raise.
     damaged: Callable[[SegmentDamaged], Exception]
 
     @property
@@ -58,7 +62,7 @@ class LiveBlock:
         return self.live.segment.blocks[self.index]
 
     def column(self, source: str, places: np.ndarray | None = None) -> pa.Array:
-        """All values in flight, or those at these places."""
+        """Return a column in execution representation: all live rows, or only those at ``positions``."""
         if places is not None:
             if (codes := self.codes(source)) is not None:
                 return codes.of_rows(places).decoded()
@@ -73,13 +77,15 @@ class LiveBlock:
         return whole if places is None else taken(whole, places)
 
     def _is_copied(self, source: str, places: np.ndarray) -> bool:
-        """Whether they are a few texts that lie uncompressed in the map."""
+        """Return True if the positions select a few uncompressed strings, which are cheaper to copy than decoding the
+        whole column.
+        """
         piece = self.stored.described(source)
         is_few = piece is not None and not piece.raw_size and self.stored.are_few(piece, places)
         return is_few and is_text(self.layout.type_of(source))
 
     def codes(self, source: str) -> Codes | None:
-        """Of the live rows; None if the column is not stored as codes."""
+        """Return the dictionary codes of the live rows, or None if the column is not stored as codes."""
         stored = self.stored
         if not stored.has(source):
             return None
@@ -104,24 +110,30 @@ class LiveBlock:
         return _batch(columns, sources, self.row_count if places is None else len(places))
 
     def stored_places(self, places: np.ndarray) -> np.ndarray:
+        """Convert positions among the live rows to positions among the stored rows."""
         return places if self.selection is None else self.selection[places]
 
     def live_places(self, stored: np.ndarray) -> np.ndarray:
-        """The other way round; dead rows have none."""
+        """Convert stored row positions to positions among the live rows, dropping deleted rows."""
         if self.selection is None:
             return stored.astype(np.uint16)
         places = self.selection.searchsorted(stored).clip(max=len(self.selection) - 1)
         return places[self.selection[places] == stored].astype(np.uint16)
 
     def derived(self, source: str, name: str, make: Callable[[pa.Array], tuple[T, int]]) -> T:
-        """What ``make`` computes of a column, with its bytes: it is kept in the node's cache as columns are."""
+        """Return a value computed from a column, cached under ``name`` in the node's column cache.
+
+        ``make`` returns it and its size.
+        """
         generation = 0 if self.selection is None else self.live.generation
         key = (self.live.segment.key, source, self.index, generation, name)
         found: T = self.cache.get(key, lambda: make(self.column(source)))
         return found
 
     def cells(self, source: str, places: np.ndarray) -> list[Any] | None:
-        """SQL values, if they are few and stored as they are."""
+        """Return the SQL values at ``positions``, read cell by cell, or None if there are too many or the column is not
+        stored.
+        """
         stored = self.stored
         if len(places) > _CELLS_MAX or not stored.has(source):
             return None
@@ -132,7 +144,9 @@ class LiveBlock:
 
 
 def live_blocks(core: ShardCore, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
-    """Oldest first, none empty. Blocks in which no row can be in all ``ranges`` are left out."""
+    """Return the non-empty blocks of the segments, oldest first, skipping those whose statistics rule
+    out ``ranges``.
+    """
     blocks = []
     first = 0
     for live in segments:
@@ -148,11 +162,12 @@ def live_blocks(core: ShardCore, segments: Sequence[LiveSegment], ranges: Sequen
 def _batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> pa.RecordBatch:
     if columns:
         return pa.RecordBatch.from_arrays(columns, names=list(sources))
-    # pyarrow keeps the length of a batch without columns when it is made by dropping them.
+    # A batch without columns keeps its row count only if it is made by dropping columns.
     return pa.RecordBatch.from_arrays([pa.nulls(count)], names=["rows"]).select([])
 
 
 def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray | None:
+    """Return the cached positions of a block's live rows, or None if all are live."""
     deletes = live.deletes
     if deletes is None:
         return None
@@ -161,7 +176,7 @@ def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray 
         rows = live_rows(live.segment, index, deletes)
         return rows, 64 if rows is None else rows.nbytes
 
-    # The entry is wrapped so that "all rows live" is remembered, too.
+    # The cache also stores None, so "all rows are live" is remembered too.
     selection: np.ndarray | None = cache.get((live.segment.key, "rows", index, live.generation), make)
     return selection
 
@@ -175,6 +190,7 @@ def _column(
     cache: ColumnCache,
     first: int,
 ) -> pa.Array:
+    """Return a stored or virtual column for a block's live rows in execution representation, using the cache."""
     source = ID if source == "_uid" else source
     block = live.segment.blocks[index]
     count = block.row_count if selection is None else len(selection)
@@ -199,7 +215,7 @@ def _column(
 
 
 def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layout: Layout) -> pa.Array:
-    """JSON text per row; an object in flight is that, too."""
+    """Return each live row of a block as a JSON string, which is also the execution representation of an object."""
     block = live.segment.blocks[index]
     names: list[str] = []
     columns: list[list[Any]] = []
@@ -223,7 +239,10 @@ def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layo
 
 
 def _lines(documents: list[dict[str, Any]]) -> pa.Array:
-    """A text for each: all at once, then cut at the line ends, of which JSON has none inside; a third of one by one."""
+    """Encode each document as a JSON string.
+
+    Encoding all at once and splitting at newlines takes a third of the time.
+    """
     data = _encode_lines(documents)
     ends: np.ndarray = np.flatnonzero(np.frombuffer(data, np.uint8) == ord("\n")) + 1
     offsets = np.concatenate([np.zeros(1, np.int64), ends])

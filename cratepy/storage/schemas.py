@@ -1,6 +1,6 @@
-"""Arrow schemas as bytes and back, for messages about single rows: reading one takes longer than the row.
+"""Caches the serialization of Arrow schemas, because decoding a schema takes longer than decoding a single row.
 
-Equal schemas that were read are one object, so that they are told apart by identity.
+Equal schemas decode to the same object, so they can be compared by identity.
 """
 
 from __future__ import annotations
@@ -9,12 +9,12 @@ from typing import Final
 
 import pyarrow as pa
 
-#: Schemas remembered in each direction.
+#: The number of schemas cached in each direction.
 _KNOWN_MAX: Final = 64
 
 
 class KnownSchemas:
-    """See the module. For one thread, or under a lock."""
+    """Encodes and decodes Arrow schemas with a small cache. Not thread-safe."""
 
     def __init__(self) -> None:
         self._encoded: dict[int, tuple[pa.Schema, bytes]] = {}
@@ -25,12 +25,12 @@ class KnownSchemas:
         if known is None:
             if len(self._encoded) >= _KNOWN_MAX:
                 self._encoded.clear()
-            # The schema is held, so that no other object can get its identity.
+            # Keep a reference to the schema, so that no other object can reuse its ``id``.
             known = self._encoded[id(schema)] = (schema, schema.serialize().to_pybytes())
         return known[1]
 
     def decode(self, data: bytes) -> pa.Schema:
-        """Raises pa.ArrowException."""
+        """Decode a serialized schema, using the cache. Raises pa.ArrowException."""
         known = self._decoded.get(data)
         if known is None:
             if len(self._decoded) >= _KNOWN_MAX:

@@ -1,11 +1,11 @@
-"""Reading a copy's durable files again, to find what the disk has lost before somebody needs it.
+"""Rereads the durable files of a shard copy to detect disk corruption before the data is needed.
 
-In: a core, and a ``pause`` that the caller slows the reading down with. Out: the bytes read; or the copy has failed, with
-the file and the reason. Segments are compared with the checksums of the manifest, the manifest with itself, translogs
-record by record up to what was synced. Files are read, not mapped: an I/O error is an error here, and not a signal.
+Segments are checked against the manifest's checksums, the manifest against its own, and translogs record by record up
+to the synced offset. Corruption fails the copy. Files are read with system calls, so that an I/O error raises an
+exception instead of a signal.
 
-Nothing is locked while a file is read. A flush may remove it meanwhile, so a file is damaged only if the copy still
-needs it after it was read. Does not do yet: read past the cache of the operating system; what is cached is found intact.
+No lock is held while a file is read. A flush may remove it meanwhile, so a bad file counts only if the copy still needs
+it afterwards. Limitation: reads go through the page cache, so cached data always looks intact.
 """
 
 from __future__ import annotations
@@ -23,17 +23,20 @@ from cratepy.storage.manifest import FileEntry, SegmentEntry, read_manifest
 from cratepy.storage.segment import segment_name
 from cratepy.storage.translog import TranslogReader, translog_name
 
-#: Called with the bytes of each piece that was read; no lock is held.
+#: A throttling callback, called with the size of each chunk read and with no lock held.
 Pause = Callable[[int], None]
 
 
 def scrub(core: ShardCore, *, pause: Pause) -> int:
-    """Read every durable file once; returns the bytes read. Raises ShardFailed: damage, or the copy is being closed."""
+    """Verify every durable file and return the number of bytes read.
+
+    Raises ShardFailed on corruption or if the copy is closing.
+    """
     total = 0
     with core.maintenance_lock:
         core.raise_if_unusable()
-        with contextlib.suppress(DiskFull), core.guarded():  # no descriptor to open it with: the next scrub reads it
-            if core.manifest.revision > 1:  # The first is a record of the log.
+        with contextlib.suppress(DiskFull), core.guarded():  # out of file descriptors: the next scrub will check it
+            if core.manifest.revision > 1:  # The first manifest is a translog record.
                 read_manifest(core.files, core.directory)
         segments = core.manifest.segments
         tombstones = core.manifest.tombstones
@@ -53,7 +56,7 @@ def _files_of(segment: SegmentEntry) -> tuple[FileEntry, ...]:
 
 
 def _read(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
-    """(bytes, checksum) of a file below the copy's directory."""
+    """Read a file in the copy's directory and return its size and checksum."""
     size = checksum = 0
     for chunk in core.files.chunks(core.directory / name, limits.SCRUB_CHUNK_BYTES):
         if core.is_closing or core.failure is not None:
@@ -86,7 +89,9 @@ def _scrub_file(core: ShardCore, name: str, file: FileEntry, pause: Pause) -> in
 
 
 def _scrub_translog(core: ShardCore, generation: int, synced: int | None, pause: Pause) -> int:
-    """``synced``: the offset up to which records are durable; None: all of the file."""
+    """Verify a translog's records up to offset ``synced`` (None for the whole file), and return the number of bytes
+    verified.
+    """
     name = translog_name(generation)
     path = core.directory / name
     problem = ""

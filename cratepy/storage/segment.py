@@ -1,16 +1,18 @@
-"""A segment: rows that never change, in a directory that is written once and memory-mapped.
+"""Opens and reads segments. A segment is a set of immutable rows in a directory that is written once and memory-mapped.
 
-    columns         magic (8) | format (u32) | zero (u32) | pieces, each at a multiple of 64: one column of one block,
-                    encoded and, with the codec ``best_compression``, compressed
-    meta            magic (8) | format (u32) | zero (u32) | msgpack: the columns' names and types, the blocks' rows, and for
-                    each piece where it is, its checksum, its encoding, smallest and largest value and NULL count
-    ids             magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` (u32 each) | row of each hash (u32 each)
-    vectors-<col>   usearch's index of a column of vectors, if the segment has one
-    deletes-<gen>   roaring bitmap of dead rows; written by flush, only the newest counts
+  columns        magic (8) | format (u32) | zero (u32) | column chunks, each aligned to 64 bytes: one column
+                 of one block, encoded and, with the codec ``best_compression``, compressed
+  meta           magic (8) | format (u32) | zero (u32) | msgpack: column names and types, rows per block,
+                 and each chunk's offset, checksum, encoding, min/max and NULL count
+  ids            magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` | the row of each hash (u32)
+  vectors-<col>  the usearch index of a vector column, if there is one
+  deletes-<gen>  roaring bitmap of deleted rows; written by a flush, and only the newest is valid
 
-In: batches, or a manifest entry. Out: blocks, and rows by id. Later parts (text index) are more files of the entry. Which
-rows are dead is not the segment's knowledge: it changes, and readers hold their own version of it. What is checked when:
-sizes of all files, checksums of ``meta``, ``ids`` and deletes at open; of each piece when it is first read.
+Other components, such as the text index, are further files in the manifest entry. A segment does not know which rows
+are deleted; that changes, and each reader holds its own version.
+
+Opening checks the sizes of all files and the checksums of ``meta``, ``ids`` and the deletes. A column chunk's checksum
+is checked when it is first read.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ from cratepy.storage.segment_meta import SegmentMeta, decode_meta
 from cratepy.storage.statistics import BlockStatistics, may_match
 from cratepy.storage.stored import SegmentDamaged, StoredBlock, StoredColumns
 
-#: In the manifest's entry and in the head of ``columns`` and ``meta``.
+#: The format version, stored in the manifest entry and in the headers of ``columns`` and ``meta``.
 FORMAT: Final = 2
 PREFIX: Final = "seg-"
 COLUMNS: Final = "columns"
@@ -61,7 +63,7 @@ IDS_HEADER: Final = struct.Struct("<8sQ")
 _IS_TABLE_COLUMN: Final = re.compile("c[0-9]+").fullmatch
 
 
-#: From so many rows on numbers are gathered; fewer are read cell by cell.
+#: From this many rows on, numbers are read with one numpy take instead of cell by cell.
 GATHERED_ROWS_MIN: Final = 16
 
 
@@ -70,7 +72,10 @@ def segment_name(number: int) -> str:
 
 
 class Segment:
-    """An open segment. Immutable and safe on all threads; the maps live as long as the object or arrays from it."""
+    """An open segment. Immutable and thread-safe.
+
+    Its memory maps live as long as the object or any array read from it.
+    """
 
     __slots__ = (
         "_columns",
@@ -110,15 +115,15 @@ class Segment:
         self.number = entry.number
         self._measured: tuple[SegmentEntry | None, int] = None, 0
         self.rows = entry.rows
-        #: What it was written with.
+        #: The codec that the segment was written with.
         self.codec = meta.codec
         self._spread = 4 * math.isqrt(entry.rows) + 8
-        #: The files that stay mapped and the bytes of each: paths are dear to make.
+        #: The path and size of each mapped file, precomputed because building paths is expensive.
         self._sizes = [(path / file.name, file.size) for file in entry.files if file.name in (COLUMNS, IDS)]
-        #: By source: the mapped files of vector indexes, and those that were opened.
+        #: The mapped vector index files and the opened vector indexes, by source.
         self.vector_files: dict[str, tuple[FileEntry, pa.Buffer]] = {}
         self.vector_indexes: dict[str, object] = {}
-        #: Identity for caches: a number may be used again after a crash, an object never.
+        #: The cache key of this segment. Unlike the segment number, it is never reused after a crash.
         self.key = object()
         schema = pa.ipc.read_schema(pa.py_buffer(meta.schema))
         self._columns = StoredColumns(
@@ -135,21 +140,22 @@ class Segment:
         starts = [0]
         for block in self.blocks:
             starts.append(starts[-1] + block.row_count)
-        #: First row of each block, and the number of rows at the end.
+        #: The first row of each block, followed by the total number of rows.
         self.starts = starts
         self._starts: np.ndarray = np.array(starts, dtype=np.int64)
-        #: Numeric columns, and whether the checksum of each block's piece was right; None: the column is none.
+        #: By source: the numeric column reader and a flag per block for a verified checksum, or None if the column is
+        #: not numeric.
         self._numbers: dict[str, tuple[NumberColumn, np.ndarray] | None] = {}
-        #: The column of numbers whose text all ids are, if there is one.
+        #: The numeric column whose values, as strings, are the ids of all rows, if there is one.
         self.key_source = self._key_source()
-        #: The first and last id in the order of texts, or wider; None if that is not known.
+        #: A lower and an upper bound of the ids in string order, or None if unknown.
         self.id_bounds = self._id_bounds()
         view = memoryview(ids).cast("B")
         magic, rows = IDS_HEADER.unpack_from(view)
         middle = IDS_HEADER.size + 4 * rows
         if magic != IDS_MAGIC or rows != self.rows or starts[-1] != rows or len(view) != middle + 4 * rows:
             raise ShardFailed(f"{path} is damaged: its files disagree about the number of rows")
-        #: Sorted.
+        #: The id hashes in sorted order.
         self.hashes = view[IDS_HEADER.size : middle].cast("I")
         self._row_of_hash = view[middle:].cast("I")
         self._filter_shift, self._filter = _hash_filter(np.frombuffer(self.hashes, dtype=np.uint32))
@@ -162,18 +168,24 @@ class Segment:
 
     @property
     def schema(self) -> pa.Schema:
-        """Names and types at rest of the columns."""
+        """Return the names and storage types of the columns."""
         return self._columns.schema
 
     def map_vector_files(self, files: FileSystem, path: Path) -> None:
-        """Before anybody reads it: a merge may take the files away at any time after."""
+        """Memory-map the vector index files.
+
+        Call before the segment is published, because a merge may remove them at any time after.
+        """
         for file in self.entry.files:
             if file.name.startswith(VECTORS_PREFIX):
                 self.vector_files[file.name.removeprefix(VECTORS_PREFIX)] = (file, files.map(path / file.name))
                 self._sizes.append((path / file.name, file.size))
 
     def check_sizes(self, files: FileSystem) -> None:
-        """Raise SegmentDamaged if a file is shorter than it was written. One that is gone was merged: its map lasts."""
+        """Raise SegmentDamaged if a mapped file was truncated.
+
+        A missing file is fine: it was merged away and its map stays valid.
+        """
         for path, written in self._sizes:
             try:
                 size = files.size(path)
@@ -183,14 +195,14 @@ class Segment:
                 raise SegmentDamaged(f"{path} is damaged: of {written} bytes {size} are left")
 
     def locate(self, row: int) -> tuple[StoredBlock, int]:
-        """The block of a row and the row's place in it."""
+        """Return the block that holds a row, and the row's position in that block."""
         index = bisect.bisect_right(self.starts, row) - 1
         return self.blocks[index], row - self.starts[index]
 
     # --- statistics --------------------------------------------------------------------------------------------------
 
     def statistics(self, source: str) -> list[BlockStatistics] | None:
-        """Of each block; None if nothing is known."""
+        """Return a column's min/max and NULL count for each block, or None if they are unknown."""
         place = self._columns.places.get(source)
         if place is not None:
             pieces = [(block.pieces[place], block.row_count) for block in self.blocks]
@@ -201,7 +213,7 @@ class Segment:
         return None
 
     def may_match(self, index: int, ranges: Iterable[ColumnRange]) -> bool:
-        """Whether some row of the ``index``-th block may be in all of the ranges; when in doubt it may."""
+        """Return False if the statistics prove that no row of block ``index`` is in all the ranges, otherwise True."""
         block = self.blocks[index]
         for wanted in ranges:
             place = self._columns.places.get(wanted.source)
@@ -219,12 +231,13 @@ class Segment:
     # --- rows by id --------------------------------------------------------------------------------------------------
 
     def find(self, id_hash: int, id: str) -> int:
-        """The row of an id, or -1. About 1.5 µs in a million rows."""
+        """Return the row with this id, or -1. Takes about 1.5 µs for a million rows."""
         bucket = id_hash >> self._filter_shift
         if not self._filter[bucket >> 3] >> (bucket & 7) & 1:
             return -1
         hashes = self.hashes
-        # Hashes are uniform: the place is known to about the square root of the rows, so the search stays in a few pages.
+        # Hashes are uniform, so the position can be predicted to within about the square root of the row count. This
+        # keeps the search within a few pages.
         guess = id_hash * self.rows >> 32
         low, high = max(guess - self._spread, 0), min(guess + self._spread, self.rows)
         if (low > 0 and hashes[low] >= id_hash) or (high < self.rows and hashes[high] < id_hash):
@@ -239,9 +252,10 @@ class Segment:
         return -1
 
     def find_many(self, sorted_hashes: np.ndarray, order: np.ndarray, ids: IdArray) -> tuple[np.ndarray, np.ndarray]:
-        """Positions in ``ids`` and rows of the ids found (int64), rows ascending.
+        """Return the positions in ``ids`` of the ids that exist here, and their rows (both int64, sorted by row).
 
-        ``sorted_hashes`` are the ids' hashes, ``order`` their positions. About 0.5 µs a found id, 0.2 µs one that is not.
+        ``sorted_hashes`` are the ids' stored hashes and ``order`` their positions in ``ids``. Takes about 0.5 µs per
+        hit and 0.2 µs per miss.
         """
         nothing: np.ndarray = np.empty(0, dtype=np.int64)
         buckets = sorted_hashes >> np.uint32(self._filter_shift)
@@ -252,7 +266,7 @@ class Segment:
         wanted = sorted_hashes[maybe]
         hashes = np.frombuffer(self.hashes, dtype=np.uint32)
         first = hashes.searchsorted(wanted)
-        # A hash is there once, as a rule: where equal ones follow each row is a candidate.
+        # A hash usually occurs once. If it repeats, each of its rows is a candidate.
         candidates: np.ndarray = np.flatnonzero(first < self.rows)
         candidates = candidates[hashes[first[candidates]] == wanted[candidates]]
         found, of = [first[candidates]], [candidates]
@@ -270,7 +284,9 @@ class Segment:
         return places[is_right], rows[is_right]
 
     def _have_ids(self, rows: np.ndarray, ids: IdArray, places: np.ndarray) -> np.ndarray:
-        """Whether these rows, ascending, have the ids at ``places``."""
+        """Return a mask that says whether each of the ascending ``rows`` has the id at the corresponding entry of
+        ``positions``.
+        """
         if self.key_source is not None and len(rows) >= GATHERED_ROWS_MIN and ids.numbers is not None:
             located = self.locate_many(rows)
             column = self.number_column(self.key_source, located)
@@ -295,7 +311,9 @@ class Segment:
         return Located(blocks, rows - self._starts[blocks])
 
     def number_column(self, source: str, rows: Located) -> NumberColumn | None:
-        """A numeric column, to be read at these rows; None: it is of another kind or not in this segment."""
+        """Return a reader for a numeric column after verifying the checksums of the blocks in ``rows``, or None if it
+        is absent or not numeric.
+        """
         known = self._numbers.get(source)
         if known is None:
             if source in self._numbers or source not in self._columns.places:
@@ -311,6 +329,9 @@ class Segment:
         return column
 
     def _made_numbers(self, source: str) -> tuple[NumberColumn, np.ndarray] | None:
+        """Create the reader of a numeric column with all blocks marked unverified, or return None if it
+        is not numeric.
+        """
         place = self._columns.places[source]
         at_rest = self.schema.field(place).type
         if not NumberColumn.knows(at_rest):
@@ -319,6 +340,7 @@ class Segment:
         return NumberColumn(self._columns.data, pieces, at_rest), np.zeros(len(self.blocks), dtype=bool)
 
     def _key_source(self) -> str | None:
+        """Return the numeric column that ``_id`` refers to in every block, or None."""
         place = self._columns.places[ID]
         source = self.blocks[0].pieces[place].source
         pieces = (block.pieces[place] for block in self.blocks)
@@ -327,7 +349,10 @@ class Segment:
         return source if is_fixed(self.schema.field(source).type) else None
 
     def _id_bounds(self) -> tuple[str, str] | None:
-        """Numbers that are not negative and have as many digits are in the order of their texts."""
+        """Derive bounds of the ids in string order from the key column's min/max, or return None.
+
+        This works for non-negative keys with the same number of digits, whose numeric and string orders agree.
+        """
         known = None if self.key_source is None else self.statistics(self.key_source)
         if known is None:
             return None
@@ -343,7 +368,7 @@ class Segment:
         return (first, last) if len(first) == len(last) else None
 
     def ranges(self, rows: Sequence[int]) -> Iterator[tuple[int, int, int]]:
-        """(block, start, end) of the parts of ascending ``rows`` that are in one block each."""
+        """Group ascending ``rows`` by block, yielding (block index, start, end) for each slice of ``rows``."""
         start = 0
         while start < len(rows):
             block = bisect.bisect_right(self.starts, rows[start]) - 1
@@ -352,16 +377,19 @@ class Segment:
             start = end
 
     def hashes_by_row(self) -> np.ndarray:
-        """uint32 per row, in row order: what a merge needs to write ``ids`` without hashing again."""
+        """Return the stored id hash of each row in row order (uint32), so that a merge can write ``ids`` without
+        rehashing.
+        """
         by_row: np.ndarray = np.empty(self.rows, dtype=np.uint32)
         by_row[np.frombuffer(self._row_of_hash, dtype=np.uint32)] = np.frombuffer(self.hashes, dtype=np.uint32)
         return by_row
 
 
 def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:
-    """(shift, bits): bit ``hash >> shift`` is set for every hash; 1 to 2 bytes a row, 1 of 8 unknown ids passes at most.
+    """Build a bitmap filter with bit ``hash >> shift`` set for every hash, and return (shift, bitmap).
 
-    It makes a miss five times cheaper than a search, and most lookups in most segments are misses.
+    It takes 1 to 2 bytes per row and passes at most 1 in 8 unknown ids. That makes a miss five times cheaper than a
+    search, and most lookups in most segments are misses.
     """
     width = min(max(3, (8 * len(hashes)).bit_length()), 32)
     is_set: np.ndarray = np.zeros(1 << width, dtype=bool)
@@ -373,7 +401,7 @@ def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:
 
 
 def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache: ColumnCache) -> Segment:
-    """Open by manifest entry; raises ShardFailed for damage and for another format."""
+    """Open the segment of a manifest entry. Raises ShardFailed if it is corrupt or has an unsupported format."""
     target = directory / segment_name(entry.number)
     if entry.format != FORMAT:
         raise ShardFailed(f"{target} has format {entry.format}; this version reads format {FORMAT}")
@@ -405,13 +433,14 @@ def read_deletes(files: FileSystem, directory: Path, entry: SegmentEntry) -> Bit
 
 
 def verify_segment(files: FileSystem, directory: Path, entry: SegmentEntry) -> None:
-    """Read every file and compare checksums; raises ShardFailed naming the first that differs."""
+    """Verify the checksum of every file of a segment. Raises ShardFailed naming the first file that does not match."""
     target = directory / segment_name(entry.number)
     for file in (*entry.files, *(() if entry.deletes is None else (entry.deletes,))):
         _map_checked(files, target, file)
 
 
 def _map_checked(files: FileSystem, directory: Path, entry: FileEntry) -> pa.Buffer:
+    """Memory-map a file. Raise ShardFailed if it is missing or its size or checksum differs from the entry."""
     path = directory / entry.name
     if not files.exists(path):
         raise ShardFailed(f"{path} is missing")

@@ -1,4 +1,4 @@
-"""What the file ``meta`` of a segment says: its schema, its blocks, and where each column's piece of them lies."""
+"""Defines the contents of a segment's ``meta`` file: its schema, its blocks, and the metadata of each column chunk."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from cratepy.storage.encoding import Piece
 
 class BlockMeta(msgspec.Struct, frozen=True, array_like=True):
     rows: int
-    #: One per column of the schema, in its order.
+    #: One column chunk for each column, in schema order.
     pieces: list[Piece]
 
 
 class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
-    #: Arrow IPC schema message: names and types at rest.
+    #: An Arrow IPC schema message with the column names and storage types.
     schema: bytes
     blocks: list[BlockMeta]
     codec: str
-    #: Whoever wrote it had made sure that all texts are UTF-8. Earlier versions had not.
+    #: True if the writer guaranteed that all strings are valid UTF-8. Earlier versions did not.
     has_sound_texts: bool = False
 
 
-#: Made at import: see the decoder of the manifest.
+#: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
 decode_meta: Final = msgspec.msgpack.Decoder(SegmentMeta).decode

@@ -1,7 +1,6 @@
-"""Writing the files of a segment; the bytes are described in :mod:`cratepy.storage.segment` and docs/architecture/storage.md.
+"""Writes the files of a segment. :mod:`cratepy.storage.segment` and docs/architecture/storage.md describe the format.
 
-In: batches, or blocks of other segments to copy, and the hashes of their ids. Out: the segment's entry for the manifest.
-Nothing is durable before :func:`sync_segment`, but for bitmaps of dead rows. A module of its own because readers need none of it.
+Nothing is durable before :func:`sync_segment`, except the deletes files.
 """
 
 from __future__ import annotations
@@ -40,14 +39,14 @@ from cratepy.storage.statistics import value_bounds
 from cratepy.storage.stored import ZSTD, KeptBlock
 
 _PIECE_ALIGNMENT: Final = 64
-#: Parts of a file are gathered up to this before a system call.
+#: Small writes are buffered up to this size before a system call.
 _WRITE_BYTES: Final = 256 * limits.KIB
-#: Compression is kept if it saves an eighth.
+#: A chunk is stored compressed only if that saves an eighth of its size.
 _COMPRESSED_WORTH: Final = 7 / 8
 
 
 class _ChecksummedFile:
-    """Forwards to the seam, small parts together, and keeps size and checksum."""
+    """A file writer that buffers small writes and tracks the size and checksum of everything written."""
 
     def __init__(self, file: AppendFile) -> None:
         self._file = file
@@ -58,7 +57,7 @@ class _ChecksummedFile:
 
     def write(self, data: bytes) -> None:
         if len(data) >= _WRITE_BYTES:
-            # Joining would copy it.
+            # Flush first, because joining with the buffered data would copy it.
             self.flush()
         self._waiting.append(data)
         self._waiting_bytes += len(data)
@@ -93,13 +92,14 @@ def write_segment(
     hashes: np.ndarray,
     layout: Layout,
 ) -> SegmentEntry:
-    """Write a segment's files, not durably yet. ``batches`` have ``schema`` and at most a block of rows each.
+    """Write a segment's files without syncing them, and return its manifest entry.
 
-    A batch may lack ``_id`` if it is the text of the table's key, a number.
+    Each batch has ``schema`` and at most one block of rows. It may omit ``_id`` if that is the table's numeric key as a
+    string.
     """
     target = directory / segment_name(number)
-    files.remove_tree(target)  # What a failed attempt under the same number left behind.
-    # A flush syncs the shard's directory before its manifest names the segment; a refresh need not wait for it.
+    files.remove_tree(target)  # Remove leftovers of a failed attempt with the same number.
+    # A flush syncs the shard's directory before its manifest lists the segment, so a refresh need not.
     files.make_directory(target, is_synced=False)
     blocks = []
     rows = 0
@@ -127,7 +127,10 @@ def write_segment(
 
 
 def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """The hashes in order, and the row of each (both uint32). Seven times faster than an argsort: numpy sorts u64 with SIMD."""
+    """Return the sorted hashes and the row of each (both uint32).
+
+    Seven times faster than argsort, as numpy sorts u64 with SIMD.
+    """
     pairs = hashes.astype(np.uint64) << np.uint64(32) | np.arange(len(hashes), dtype=np.uint64)
     pairs.sort()
     return (pairs >> np.uint64(32)).astype(np.uint32), pairs.astype(np.uint32)
@@ -144,13 +147,13 @@ def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schem
             pieces.append(_placed(file, Piece(Encoding.SAME, 0, None, None, source=key), b""))
             continue
         array = batch.column(name)
-        # Ids are found by hash; their bounds, a seventh of a merge's time, would leave hardly a block out.
+        # Ids are looked up by hash. Their min/max would take a seventh of a merge's time and rarely skip a block.
         minimum, maximum = (None, None) if name == ID else value_bounds(array)
         of_key = (key, batch.column(key)) if name == ID and key is not None else None
         piece, data = encode(array, minimum, maximum, is_id=name == ID, key=of_key)
         sketch = b"" if name in SYSTEM_TYPES else sketch_of(array, piece, data)
         raw_size = 0
-        # Ids are read one by one, and few are worth it.
+        # Ids are not compressed: they are read one at a time, and rarely compress well enough.
         if layout.codec == BEST_COMPRESSION and name != ID and data:
             compressed = ZSTD.compress(data, asbytes=True)
             if len(compressed) <= len(data) * _COMPRESSED_WORTH:
@@ -166,6 +169,7 @@ def _copy_block(file: _ChecksummedFile, block: KeptBlock) -> list[Piece]:
 
 
 def _placed(file: _ChecksummedFile, piece: Piece, data: bytes) -> Piece:
+    """Write a column chunk's bytes at the next aligned offset, and return its metadata with that offset."""
     if data:
         file.write(bytes(-file.size % _PIECE_ALIGNMENT))
     offset = file.size
@@ -174,6 +178,7 @@ def _placed(file: _ChecksummedFile, piece: Piece, data: bytes) -> Piece:
 
 
 def write_whole(files: FileSystem, directory: Path, name: str, parts: Iterable[bytes]) -> FileEntry:
+    """Create a file from byte strings without syncing it, and return its manifest entry."""
     file = _ChecksummedFile(files.create(directory / name))
     try:
         for part in parts:
@@ -185,7 +190,7 @@ def write_whole(files: FileSystem, directory: Path, name: str, parts: Iterable[b
 
 
 def write_deletes(files: FileSystem, directory: Path, *, number: int, generation: int, deletes: BitMap) -> FileEntry:
-    """Write a generation of a segment's dead rows, durably up to its name."""
+    """Write and sync one generation of a segment's deletes file. The caller syncs the directory."""
     target = directory / segment_name(number)
     name = f"{DELETES_PREFIX}{generation}"
     entry = write_whole(files, target, name, (deletes.serialize(),))
@@ -202,7 +207,7 @@ def sync_file(files: FileSystem, path: Path) -> None:
 
 
 def sync_segment(files: FileSystem, directory: Path, entry: SegmentEntry) -> None:
-    """Make a segment's files durable; the caller syncs ``directory`` itself."""
+    """Make a segment's files durable. The caller syncs ``directory`` itself."""
     target = directory / segment_name(entry.number)
     for file in entry.files:
         sync_file(files, target / file.name)

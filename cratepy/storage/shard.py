@@ -1,15 +1,16 @@
-"""A shard copy: rows in, rows out, on one directory. The front door of data storage.
+"""Provides :class:`Shard`, the entry point for reading and writing one shard copy.
 
-In: write batches. Out: rows by id at once, rows by scan as of the last refresh, numbers. The life of a row:
+A row goes through these stages:
 
-    write    decided (versions, uniqueness) → translog (system cache) → write buffer: found by ``get``
-    sync     the translog is fsynced: the row is durable; the store's committer does this for many writers at once
-    refresh  buffer → segment: found by ``scan``; rows it replaced die for scans at the same moment
-    merge    neighbouring segments → one, beside everything else
-    flush    segments fsynced → new manifest → old translog removed
+  write    checked (versions, uniqueness) → translog (page cache) → write buffer; visible to ``get``
+  sync     the translog is fsynced and the row is durable; the store's committer syncs for many writers
+  refresh  buffer → segment; visible to ``scan``, and the rows it replaced disappear at the same moment
+  merge    adjacent segments → one segment, concurrently with everything else
+  flush    segments are fsynced → new manifest → old translog removed
 
-Behind it are :mod:`writer`, :mod:`maintainer` and :mod:`merger`, all on one :mod:`core`, which has the locks and says
-what becomes of errors. What only other copies of the shard have to do with is :attr:`Shard.replication`.
+The work is done by :mod:`cratepy.storage.writer`, :mod:`cratepy.storage.maintainer` and :mod:`cratepy.storage.merger`.
+They share a :mod:`cratepy.storage.core`, which holds the locks and handles errors. Operations that involve other copies
+are under :attr:`Shard.replication`.
 """
 
 from __future__ import annotations
@@ -64,12 +65,12 @@ from cratepy.storage.writer import ShardWriter
 
 T = TypeVar("T")
 Q = TypeVar("Q")
-#: A search that finds its segments merged away goes on with those of the next state, so often.
+#: How many times a search is tried when a merge removes its segments before it has opened them.
 _STATE_ATTEMPTS: Final = 8
 
 
 class Shard:
-    """See the module. Made by :meth:`ShardStore.open_shard`; safe on all threads."""
+    """One open shard copy. Created by :meth:`ShardStore.open_shard`. Thread-safe."""
 
     def __init__(
         self,
@@ -108,7 +109,7 @@ class Shard:
     # --- opening and closing -----------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Make everything written durable and let go of the files; the translog is replayed when the shard is opened."""
+        """Make all writes durable and release the files. The translog is replayed when the shard is next opened."""
         core = self._core
         core.is_closing = True
         with core.maintenance_lock:
@@ -130,16 +131,19 @@ class Shard:
 
     @property
     def failure(self) -> str | None:
-        """Why the copy failed for good, or None."""
+        """Return the reason why the copy has permanently failed, or None."""
         return self._core.failure
 
     def fail(self, reason: str) -> None:
-        """Give the copy up: nothing is read, written or acknowledged any more. The first reason stays."""
+        """Mark the copy as failed, so that nothing more is read, written or acknowledged.
+
+        Only the first reason is kept.
+        """
         self._core.fail(reason)
 
     @property
     def was_created(self) -> bool:
-        """Whether there was nothing to open."""
+        """Return True if the copy was newly created rather than opened from existing files."""
         return self._core.was_created
 
     @property
@@ -152,11 +156,17 @@ class Shard:
 
     @property
     def is_sealed(self) -> bool:
-        """Whether shards of another number may have taken over: nothing is written here, and nothing may be read by key."""
+        """Return True if the table is sealed for a resize.
+
+        The new shards may have taken over, so writes and reads by key are not allowed.
+        """
         return self._core.layout.is_sealed
 
     def update_definition(self, definition: TableDefinition) -> None:
-        """New columns read as NULL in old rows; an older version than the one known is ignored."""
+        """Apply a new table definition, unless it is older than the current one.
+
+        New columns read as NULL in existing rows.
+        """
         assert definition.uuid == self.table_uuid
         with self._core.write_lock:
             if definition.version >= self._core.layout.definition.version:
@@ -166,11 +176,12 @@ class Shard:
     # --- writing -----------------------------------------------------------------------------------------------------
 
     def write(self, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult:
-        """Decide, log and buffer a batch; durable once the store says so for ``position``.
+        """Check, log and buffer a batch. It is durable once the translog is synced up to the result's ``position``.
 
-        ``is_awaited``: nobody is told of it before it is durable, so nothing of it need be in the system's cache before.
-        Raises ShardFailed; StaleRouting if a newer primary is known; DiskFull, then nothing was written. May refresh or
-        flush before it returns if the batch is big or the buffer far above its share.
+        ``is_awaited`` means that the write is not acknowledged before it is durable, so it need not reach the page
+        cache before the sync. May refresh or flush if the batch is large or the buffer is far over its quota.
+
+        Raises ShardFailed, StaleRouting if a newer primary is known, or DiskFull, in which case nothing was written.
         """
         result = self._writer.write(batch, is_awaited=is_awaited)
         self._maintainer.relieve(len(batch.ids))
@@ -179,46 +190,49 @@ class Shard:
     def write_row(
         self, id: str, row: PlainRow, *, primary_term: int, is_awaited: bool, operation: str = ""
     ) -> tuple[int, int] | None:
-        """:meth:`write` of a row that is the first of its id, in less time: its position and sequence number.
+        """Insert one row with a new id and return its (translog position, seq_no). A fast path for :meth:`write`.
 
-        None: the id exists, or the operation was done before; nothing was done. For who sees to it that buffer and log stay below
-        their shares: it neither refreshes nor flushes.
+        Returns None, having done nothing, if the id exists or the request was already applied. It never refreshes or
+        flushes, so the caller must keep the buffer and translog within their quotas.
         """
         return self._writer.write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
 
-    # --- copies ------------------------------------------------------------------------------------------------------
+    # --- replication ---
 
     @property
     def is_leading(self) -> bool:
-        """Whether it is written to and read; another copy follows one that is."""
+        """Return True if this copy is the primary."""
         return self._core.is_leading
 
     @property
     def is_following(self) -> bool:
-        """Whether it takes the operations of another copy."""
+        """Return True if this copy is a replica that applies a primary's operations."""
         return self.replication.is_following
 
     @property
     def last_seq_no(self) -> int:
-        """The last operation that was done here."""
+        """Return the seq_no of the last operation applied to this copy."""
         return self._core.max_seq_no
 
     @property
     def durable_seq_no(self) -> int:
-        """The last operation that this copy's part of a promise covers: with ``translog.durability`` ASYNC all of them."""
+        """Return the last seq_no that counts as durable on this copy.
+
+        With ``translog.durability`` ASYNC, all logged operations count.
+        """
         core = self._core
         return core.log.synced[1] if core.layout.is_synchronous else core.log.tail[1]
 
     @property
     def confirmation(self) -> Confirmation | None:
-        """How far the other complete copies are; None: there are none."""
+        """Return the global checkpoint tracker, or None if there are no in-sync replicas."""
         return self._core.confirmation
 
     @property
     def unsettled_seq_no(self) -> int | None:
-        """An operation that was found when the copy was opened, and that other complete copies may lack; None: they have all.
+        """Return the last seq_no found when the copy was opened if in-sync replicas may still lack it, otherwise None.
 
-        Segments were made of the log since, so nobody may search before this one is confirmed.
+        Replay has already put those operations into segments, so searches must wait until they are replicated.
         """
         core = self._core
         found = core.opened_seq_nos[1]
@@ -226,13 +240,16 @@ class Shard:
 
     @property
     def shown_seq_no(self) -> int:
-        """The last operation that searches here see."""
+        """Return the seq_no of the last operation that is visible to searches on this copy."""
         return self._core.shown
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def get(self, ids: Sequence[str], sources: Sequence[str]) -> list[tuple[Any, ...] | None]:
-        """SQL values of ``sources`` per id, real time; None: no such row. Sources: see :mod:`cratepy.storage.lookup`."""
+        """Return the SQL values of ``sources`` for each id in real time, or None where there is no row.
+
+        See :mod:`cratepy.storage.lookup`.
+        """
         core = self._core
         core.raise_if_unusable()
         try:
@@ -241,7 +258,10 @@ class Shard:
             raise core.damaged(error) from error
 
     def has_none_of(self, ids: Sequence[str]) -> bool:
-        """Whether no id has a row, and none is there twice; False when in doubt, as after the shard was closed."""
+        """Return True if the ids are distinct and none has a row.
+
+        Returns False when in doubt, for example on a closed shard.
+        """
         core = self._core
         if core.failure is not None or core.is_closed:
             return False
@@ -251,17 +271,19 @@ class Shard:
             raise core.damaged(error) from error
 
     def position_before(self, ids: Sequence[str]) -> int | None:
-        """What must be durable before anybody is told what :meth:`get` has just given for these ids; None: it is.
+        """Return the translog position to wait for before replying with what :meth:`get` just read for these ids, or
+        None.
 
-        A row, or that there is none, may rest on a write that waits for the disk: told now it would be gone after a power
-        cut. Costs 0.1 µs if nothing waits, else a look at each id. With ``translog.durability`` ASYNC nobody waits.
+        A row, or its absence, may depend on a write that is not yet durable or replicated, and could be lost after the
+        reply. Costs 0.1 µs if no write is pending, otherwise one lookup per id. With ``translog.durability`` ASYNC,
+        local durability is not awaited.
         """
         core = self._core
         log = core.log
         if core.confirmation is not None:
             known = min(core.confirmation.seq_no, self.durable_seq_no)
             if known < core.opened_seq_nos[1]:
-                return log.tail[0]  # What was on its way when the copy was closed is in its segments by now.
+                return log.tail[0]  # Operations in flight when the copy closed are now in segments.
             return None if known >= log.tail[1] or newest_change(core.state, ids) <= known else log.tail[0]
         synced = log.synced
         if synced[0] >= log.tail[0] or not core.layout.is_synchronous:
@@ -269,48 +291,61 @@ class Shard:
         return None if newest_change(core.state, ids) <= synced[1] else log.tail[0]
 
     def stores_large_integer(self, source: str) -> bool:
-        """Tell whether a row, refreshed or not, has an integer beyond 2**53 in a column or sub-column."""
+        """Return True if any row, refreshed or not, has an integer beyond 2**53 in the column or sub-column."""
         self._core.raise_if_unusable()
         return stores_large_integer(self._core, source)
 
     def scan(self, sources: Sequence[str], *, ranges: Sequence[ColumnRange] = ()) -> list[pa.RecordBatch]:
-        """Live rows as of the last refresh; columns named by source, in-flight types, at most a block of rows each.
+        """Return the live rows as of the last refresh, one batch per block, in execution representation with columns
+        named by source.
 
-        Blocks that statistics prove to hold no row in all of ``ranges`` are left out; the caller filters the others.
+        Blocks whose statistics rule out ``ranges`` are skipped. The caller filters the rows of the others.
         """
         return [block.batch(sources) for block in self.blocks(ranges)]
 
     def blocks(self, ranges: Sequence[ColumnRange] = ()) -> list[LiveBlock]:
-        """What :meth:`scan` reads, for who decides block by block which columns and rows are needed."""
+        """Return the blocks that :meth:`scan` would read, so that the caller can choose columns and rows block by
+        block.
+        """
         self._core.raise_if_unusable()
         self._core.check_sizes()
         self.wake()
         return live_blocks(self._core, self._core.state.segments, ranges)
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
-        """Rows that match full-text queries, as of the last refresh: see :class:`SearchRequest`.
+        """Return the rows that match full-text queries, as of the last refresh. See :class:`SearchRequest`.
 
-        Raises StaleRouting for an index this node does not know, BadRequest for what cannot be asked.
+        Raises StaleRouting for an index that this node does not know, and BadRequest for an invalid query.
         """
         self.wake()
         return self._searched(ShardText.search, request)
 
     def matches(self, request: SearchRequest) -> Matches:
-        """Which rows :meth:`search` gives, before any is read; ``ranges`` play no part. Raises what that raises."""
+        """Return which rows match a full-text search, without reading them.
+
+        Ignores ``ranges``, and raises the errors of :meth:`search`.
+        """
         self.wake()
         return self._searched(ShardText.matches, request)
 
     def blocks_of(self, matches: Matches, ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
-        """:meth:`blocks` as of the refresh that was searched."""
+        """Return the live blocks of the segments that ``matches`` was computed on, skipping those that ``ranges`` rule
+        out.
+        """
         return live_blocks(self._core, matches.segments, ranges)
 
     def best(self, request: SearchRequest) -> list[tuple[Any, ...]]:
-        """What ``search`` gives for a request with a limit, as rows of SQL values (``_doc`` and ``_raw`` as JSON texts)."""
+        """Run a full-text search with a limit, and return the top rows as tuples of SQL values (``_doc`` and ``_raw``
+        as JSON strings).
+        """
         self.wake()
         return self._searched(ShardText.best, request)
 
     def short_search(self, request: SearchRequest) -> ShortSearch | None:
-        """What :meth:`best` would do, if its cost is known and nothing has to be made for it first; None: ask :meth:`best`."""
+        """Prepare a top-k search if its cost is known and nothing has to be built or refreshed first.
+
+        Otherwise return None; the caller then uses :meth:`search_top_k`.
+        """
         core = self._core
         if core.failure is not None or core.is_closed or self.unsettled_seq_no is not None:
             return None
@@ -320,16 +355,23 @@ class Shard:
         return core.text.short_search(core.state.segments, request, core.layout, core.damaged)
 
     def estimate_hits(self, query: TextQuery) -> int:
-        """About how many rows match, from document frequencies: at most a little too many, dead rows count. A few µs."""
+        """Estimate the number of matching rows from document frequencies, in a few µs.
+
+        Deleted rows count, so it may be slightly high.
+        """
         return self._searched(ShardText.estimate_hits, query)
 
     @property
     def text_view_failure(self) -> str | None:
-        """Why text indexes are searched segment by segment, with scores of each segment alone; None: they are not."""
+        """Return the reason why the text indexes are searched and scored per segment, or None if they are searched as
+        one.
+        """
         return self._core.text.view_failure
 
     def _searched(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
-        """Ask the text indexes of the state; again, if a merge has just taken segments away before they were opened."""
+        """Call ``ask`` on the text indexes of the current segments, retrying if a merge removes segments before they
+        are opened.
+        """
         core = self._core
         for attempt in range(_STATE_ATTEMPTS):
             core.raise_if_unusable()
@@ -346,16 +388,22 @@ class Shard:
         raise AssertionError("the last attempt returns or raises")
 
     def row_count(self) -> int:
-        """Live rows as of the last refresh. A node asks each of its copies every second: no file is looked at."""
+        """Return the number of live rows as of the last refresh.
+
+        Touches no file, because the node calls it on every copy each second.
+        """
         self._core.raise_if_over()
         return sum(live.live_count for live in self._core.state.segments)
 
     def segments(self) -> list[Segment]:
-        """As of the last refresh."""
+        """Return the segments as of the last refresh."""
         return [live.segment for live in self._core.state.segments]
 
     def bounds(self, source: str) -> Bounds | None:
-        """Bounds of a column over what ``scan`` gives (never too narrow), from statistics; None if not known."""
+        """Return a column's min/max over the scannable rows from statistics, or None if unknown.
+
+        The range may be too wide, never too narrow.
+        """
         core = self._core
         core.raise_if_unusable()
         core.layout.type_of(source)
@@ -371,11 +419,13 @@ class Shard:
 
     @property
     def is_synchronous(self) -> bool:
-        """Whether nothing is told of a write before it is durable: the table's setting ``translog.durability``."""
+        """Return True if writes are acknowledged only once they are durable (table setting ``translog.durability``)."""
         return self._core.layout.is_synchronous
 
     def may_tell(self, position: int) -> bool:
-        """Whether somebody may be told of the write with this position, and those before it."""
+        """Return True if the writes up to this translog position are durable and replicated enough to
+        be acknowledged.
+        """
         core = self._core
         if core.confirmation is not None and core.confirmation.seq_no < core.log.tail[1]:
             return False
@@ -383,14 +433,17 @@ class Shard:
 
     @property
     def synced_position(self) -> int:
-        """Every write with a position up to this one survives a power cut."""
+        """Return the translog position up to which all writes are durable."""
         return self._core.log.synced_position
 
     def sync(self) -> None:
-        """Fsync the translog; afterwards ``synced_position`` covers every write that returned before. Raises ShardFailed."""
+        """Fsync the translog, so that ``synced_position`` covers every write that returned before the call.
+
+        Raises ShardFailed.
+        """
         core = self._core
         if core.is_closed:
-            with core.write_lock:  # Whoever closes it syncs everything, or sets ``failure``.
+            with core.write_lock:  # Wait for ``close``, which syncs everything or sets ``failure``.
                 is_over = core.failure is None
             if is_over:
                 return
@@ -406,7 +459,10 @@ class Shard:
 
     @property
     def buffer_bytes_max(self) -> int:
-        """Bytes this shard may buffer before a write refreshes first; the store sets it from the number of shards."""
+        """Return how many bytes this shard may buffer before a write triggers a refresh.
+
+        The store sets it from the number of shards.
+        """
         return self._core.buffer_bytes_max
 
     @buffer_bytes_max.setter
@@ -414,28 +470,30 @@ class Shard:
         self._core.buffer_bytes_max = value
 
     def share_turns(self, turn: threading.Lock) -> None:
-        """Make small segments while no other shard with this lock does."""
+        """Set the lock that is shared between shards so that only one of them builds a small segment at a time."""
         self._core.turn = turn
 
     @property
     def is_above_share(self) -> bool:
-        """Whether rows or log are so many that a refresh or flush should come before its time."""
+        """Return True if the write buffer or the translog exceeds its quota, so that an early refresh
+        or flush is due.
+        """
         core = self._core
         return core.buffered_bytes > core.buffer_bytes_max or core.log.size_bytes > self._maintainer.flush_bytes
 
     @property
     def flush_bytes(self) -> int:
-        """Size of the translog that calls for a flush: the table's setting or CrateDB's default."""
+        """Return the translog size that triggers a flush: the table's setting, or CrateDB's default."""
         return self._maintainer.flush_bytes
 
     @property
     def position(self) -> int:
-        """The translog position of the last write; see :attr:`synced_position`."""
+        """Return the translog position of the last write. Compare :attr:`synced_position`."""
         return self._core.log.position
 
     @property
     def is_unflushed(self) -> bool:
-        """Whether a flush would change what is on disk."""
+        """Return True if a flush would change what is on disk."""
         return self._maintainer.is_unflushed
 
     @property
@@ -444,17 +502,17 @@ class Shard:
 
     @property
     def buffered_bytes(self) -> int:
-        """Estimated bytes of rows in memory that are in no segment."""
+        """Return the estimated memory of the rows that are not in a segment yet."""
         return self._core.buffered_bytes
 
     @property
     def is_put_off(self) -> bool:
-        """Whether maintenance met a full disk a moment ago and is to be left alone for a while."""
+        """Return True if background maintenance is postponed after a recent error, such as a full disk."""
         return self._core.is_put_off
 
     @property
     def wants_space(self) -> bool:
-        """Whether a write was refused since the last flush because the disk was full: a flush may free the log's space."""
+        """Return True if a write was refused for a full disk since the last flush. A flush may free translog space."""
         return self._core.wants_space
 
     @property
@@ -463,32 +521,35 @@ class Shard:
 
     @property
     def is_behind(self) -> bool:
-        """Whether the next search has to refresh first, because one of another copy may have seen more."""
+        """Return True if the next search must refresh first, because a search on another copy may have seen newer
+        operations.
+        """
         return self._core.is_behind
 
     @property
     def is_searched(self) -> bool:
-        """Whether somebody searched it lately, or it was opened."""
+        """Return True if the shard was searched or opened within ``limits.SEARCH_IDLE_S``."""
         core = self._core
         return core.clock.monotonic() - core.searched_at <= limits.SEARCH_IDLE_S
 
     @property
     def is_search_idle(self) -> bool:
-        """Whether a search has to refresh first: nobody searched it for long, so nothing was refreshed, or it is behind.
+        """Return True if a search must refresh first, because periodic refreshes stopped for lack of searches or the
+        copy lags another.
 
-        An explicit ``refresh_interval`` keeps it awake.
+        An explicit ``refresh_interval`` keeps periodic refreshes running.
         """
         core = self._core
         return core.is_behind or (not self.is_searched and "refresh_interval" not in core.layout.definition.settings)
 
     def note_search(self) -> None:
-        """Somebody searches this copy or another one: what is written has to be refreshed."""
+        """Record a search on this or another copy of the shard, so that it keeps refreshing."""
         self._core.searched_at = self._core.clock.monotonic()
 
     def wake(self) -> None:
-        """Note a search; if the shard was search-idle, what was written before becomes visible first. For a worker thread then.
+        """Record a search, refreshing first if the shard is search-idle. In that case, call it on a worker thread.
 
-        Raises what :meth:`catch_up` raises.
+        Raises the errors of :meth:`catch_up`.
         """
         core = self._core
         if core.is_behind:
@@ -498,23 +559,23 @@ class Shard:
         self.note_search()
 
     def catch_up(self) -> None:
-        """Make the rows visible that searches of another copy, or before a restart, may have seen already.
+        """Make visible the rows that searches on another copy, or before a restart, may already have seen.
 
-        If that refresh is not possible, this copy must not be searched. A replica fails and raises ShardFailed, so that
-        the master takes it out of service. A primary raises the reason, and goes on with writes and reads by key.
-        For a worker thread if any rows are buffered.
+        If that refresh is impossible, this copy must not be searched. A replica fails and raises ShardFailed, so that
+        the master takes it out of service. A primary raises the cause and continues to serve writes and reads by key.
+        Call on a worker thread if any rows are buffered.
         """
         core = self._core
-        # Read first: a replica raises it only after it has buffered the operations.
+        # Read this first: a replica increases it only after it has buffered the operations.
         must_show = min(core.must_show, core.max_seq_no)
         if not core.buffered_bytes:
-            core.shown = max(core.shown, must_show)  # Those operations have changed nothing.
+            core.shown = max(core.shown, must_show)  # Those operations changed nothing.
             return
         try:
             self._maintainer.refresh()
         except PUT_OFF as error:
             if core.shown >= must_show:
-                return  # Only newer rows are waiting.
+                return  # Only newer rows are still buffered.
             if self.is_following:
                 core.fail(f"it cannot show the rows that its primary shows: {core.last_error}")
                 raise ShardFailed(str(core.failure)) from error
@@ -522,50 +583,51 @@ class Shard:
 
     @property
     def wants_merge(self) -> bool:
-        """Whether :meth:`merge` may find something to do; cheap as long as nothing changes."""
+        """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         return self._merger.is_wanted
 
     def relieve(self) -> None:
-        """Refresh or flush if the buffer or the log is above its share. For a worker thread."""
+        """Refresh or flush if the write buffer or the translog exceeds its quota. Call on a worker thread."""
         self._maintainer.relieve()
 
     def refresh(self) -> bool:
-        """Make all rows written before the call visible to scans; False if there was nothing new.
+        """Make all rows written before the call visible to scans. Return False if there was nothing new.
 
-        Raises DiskFull: the rows wait for the next refresh. For a worker thread.
+        Raises DiskFull, in which case the rows wait for the next refresh. Call on a worker thread.
         """
         is_changed = self._maintainer.refresh()
         self._merger.relieve()
         return is_changed
 
     def flush(self) -> None:
-        """Refresh, make the segments durable and drop the translog. Raises DiskFull. For a worker thread."""
+        """Refresh, make the segments durable and trim the translog. Raises DiskFull. Call on a worker thread."""
         self._maintainer.flush()
 
     def merge(self, *, bytes_min: int = 0, bytes_max: int = limits.MERGE_BYTES_MAX, pause: Pause = no_pause) -> bool:
-        """Join neighbouring segments once, into one of such a size, if the policy wants to; False: it does not.
+        """Run one merge whose result is within the size range, if the policy wants one. Return False if none was run.
 
-        ``pause`` is called with the bytes of each block written. Other merges may run at the same time. Raises DiskFull.
-        For a worker thread.
+        ``pause`` is called with the size of each block written. Other merges may run concurrently. Raises DiskFull.
+        Call on a worker thread.
         """
         return self._merger.merge(bytes_min=bytes_min, bytes_max=bytes_max, pause=pause)
 
     def optimize(
         self, max_num_segments: int | None = None, only_expunge_deletes: bool = False, flush: bool = True
     ) -> None:
-        """OPTIMIZE TABLE: at most so many segments, or none with many dead rows, or whatever the policy wants.
+        """Run OPTIMIZE TABLE: merge down to ``max_num_segments``, or expunge deletes, or run all merges that the policy
+        wants.
 
-        Raises DiskFull. For a worker thread; takes as long as rewriting the shard.
+        Raises DiskFull. Call on a worker thread; it can take as long as rewriting the shard.
         """
         self._maintainer.refresh()
         self._merger.optimize(segments_max=max_num_segments, only_expunge_deletes=only_expunge_deletes)
         if flush:
             self._maintainer.flush()
 
-    # --- numbers -----------------------------------------------------------------------------------------------------
+    # --- verification and statistics ---
 
     def verify(self) -> None:
-        """Read every committed file and compare its checksum; raises ShardFailed naming the damaged one."""
+        """Verify the checksum of every committed file. Raises ShardFailed naming the corrupt file."""
         core = self._core
         with core.maintenance_lock:
             core.raise_if_unusable()
@@ -574,15 +636,17 @@ class Shard:
             read_tombstones(core.files, core.directory, core.manifest.tombstones)
 
     def scrub(self, *, pause: Pause = no_pause) -> int:
-        """Read every durable file once and compare checksums; returns the bytes read. ``pause`` may slow it down.
+        """Verify every durable file, throttled by ``pause``, and return the number of bytes read. Call on a worker
+        thread.
 
-        Raises ShardFailed: damage, then the copy has failed; or the copy is closed. For a worker thread.
+        Raises ShardFailed if the copy is closed, or on corruption, which also fails the copy.
         """
         return scrub(self._core, pause=pause)
 
     def figures(self) -> tuple[int, ...]:
+        """Return the values of the shard's metrics, in the order of ``SHARD_METRICS``."""
         return shard_figures(self._core)
 
     def stats(self) -> ShardStats:
-        """Numbers of this moment; also for a failed or closed shard."""
+        """Return the current statistics. Also works on a failed or closed shard."""
         return shard_stats(self._core)

@@ -1,6 +1,5 @@
-"""A shard's numbers, for ``sys.shards`` and ``sys.segments``.
-
-In: a core, whatever its state. Out: :class:`~cratepy.storage.operations.ShardStats` of this moment; no lock is taken.
+"""Collects the statistics of a shard copy for ``sys.shards``, ``sys.segments`` and the node's metrics, without taking a
+lock.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from cratepy.storage.operations import SegmentStats, ShardStats
 
 
 def shard_stats(core: ShardCore) -> ShardStats:
-    """Also for a failed or closed shard."""
+    """Return the current statistics of a shard copy. Also works on a failed or closed one."""
     state, log = core.state, core.log
     committed = {entry.number for entry in core.manifest.segments}
     merging = frozenset[int]().union(*tuple(core.merging.values()))
@@ -38,7 +37,7 @@ def shard_stats(core: ShardCore) -> ShardStats:
         buffered_rows=state.active.row_count + (0 if state.frozen is None else state.frozen.row_count),
         buffered_bytes=core.buffered_bytes,
         max_seq_no=core.max_seq_no,
-        # A primary writes in order, so nothing is missing below its last operation.
+        # A primary writes in order, so there are no gaps below its last operation.
         local_checkpoint=core.max_seq_no,
         translog_bytes=log.size_bytes,
         translog_operations=log.operations,
@@ -62,20 +61,20 @@ def shard_stats(core: ShardCore) -> ShardStats:
     )
 
 
-#: What :func:`shard_figures` gives.
+#: The name and description of each value that :func:`shard_metrics` returns.
 SHARD_FIGURES: Final = {
     "rows": "Rows in all copies, as of their last refresh",
     "segments": "Segments in all copies",
-    "segment_bytes": "Their size",
+    "segment_bytes": "Size of the segments in all copies",
     "translog_bytes": "Size of the translogs",
     "write_buffer_bytes": "Memory of rows that wait for a refresh",
-    "merges_running": "Merges that run",
+    "merges_running": "Merges that are running",
     "merges_done": "Merges of the open copies since they were opened",
 }
 
 
 def shard_figures(core: ShardCore) -> tuple[int, ...]:
-    """The few numbers that are summed over a node at every scrape."""
+    """Return the values of ``SHARD_METRICS`` for one copy. They are summed over the node at every scrape."""
     segments, rows, size = core.state.segments, 0, 0
     for live in segments:
         rows += live.live_count

@@ -1,7 +1,8 @@
-"""How many different values blocks have together, from 256 bytes of each: HyperLogLog (Flajolet, Fusy, Gandouet and Meunier, 2007).
+"""Estimates the number of distinct values across blocks from a 256-byte HyperLogLog sketch of each.
 
-The standard error is 6.5 %. The hash is part of the format on disk. Of a text it takes the length and four times eight bytes, so long texts
-that differ only between those count as one: numpy is slow at hashing all bytes.
+The standard error is 6.5 %. The hash is part of the on-disk format. For a string it covers only the length and four
+8-byte words, because numpy is slow at hashing all bytes; long strings that differ only elsewhere count as one. Source:
+Flajolet, Fusy, Gandouet and Meunier, 2007.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from cratepy.storage.codes import codes_of, has_codes
 from cratepy.storage.decoding import dictionary_of
 from cratepy.storage.encoding import Encoding, Piece, is_fixed
 
-#: Smaller blocks are soon merged, and a sketch would be a large part of them.
+#: Smaller blocks get no sketch: they are merged soon, and a sketch would be a large share of their size.
 _ROWS_MIN: Final = 4_096
 _REGISTERS: Final = 256
 _RANK_BITS: Final = 56
@@ -30,7 +31,11 @@ _WORD: Final = 8
 
 
 def sketch_of(array: pa.Array, piece: Piece, data: bytes) -> bytes:
-    """Of a column that was encoded so. Empty for other types than numbers, times and texts, and where bounds leave 256 values at most."""
+    """Return the HyperLogLog sketch of a column chunk, given its values and its encoded form.
+
+    The result is empty for small blocks, for types other than numbers, times and strings, and if min/max allow at most
+    256 values.
+    """
     is_narrow = piece.encoding is Encoding.FRAME and piece.width <= 1 and not piece.step
     if (
         len(array) - array.null_count < _ROWS_MIN
@@ -40,7 +45,8 @@ def sketch_of(array: pa.Array, piece: Piece, data: bytes) -> bytes:
         return b""
     values = _fewer_values(array, piece, pa.py_buffer(data))
     hashes = mixed(_ODD + (_text_words(values) if values.type == pa.string() else _number_words(values)))
-    # One hash in 32 begins with five zeros. Of many values these fill every register, and the others cannot count.
+    # One hash in 32 starts with five zeros. With many values these fill every register, so the other hashes cannot
+    # matter.
     least = _least(hashes[hashes < 1 << (64 - _RARE_BITS)])
     if int(least.max()) == _NONE:
         least = _least(hashes)
@@ -48,7 +54,7 @@ def sketch_of(array: pa.Array, piece: Piece, data: bytes) -> bytes:
 
 
 def distinct_count(sketches: Sequence[bytes]) -> float:
-    """Of all of them together."""
+    """Estimate the number of distinct values in the union of the sketches."""
     ranks = np.frombuffer(b"".join(sketches), np.uint8).reshape(-1, _REGISTERS).max(axis=0)
     estimate = 0.7213 / (1 + 1.079 / _REGISTERS) * _REGISTERS**2 / float(np.exp2(-ranks.astype(float)).sum())
     empty = _REGISTERS - int(np.count_nonzero(ranks))
@@ -56,7 +62,7 @@ def distinct_count(sketches: Sequence[bytes]) -> float:
 
 
 def _fewer_values(array: pa.Array, piece: Piece, data: pa.Buffer) -> pa.Array:
-    """All values but NULL, without repetitions where the encoding makes that cheap."""
+    """Return the non-NULL values of a chunk, deduplicated if its encoding makes that cheap."""
     if piece.encoding is Encoding.DICTIONARY:
         return dictionary_of(piece, data, len(array), array.type)
     if not has_codes(piece, array.type):
@@ -66,13 +72,14 @@ def _fewer_values(array: pa.Array, piece: Piece, data: pa.Buffer) -> pa.Array:
 
 
 def _least(hashes: np.ndarray) -> np.ndarray:
-    """For each register, which is the last byte of a hash, the least of the other bits."""
+    """Return the minimum of the upper hash bits for each register. The low byte of a hash selects its register."""
     least: np.ndarray = np.full(_REGISTERS, _NONE, np.uint64)
     np.minimum.at(least, (hashes & (_REGISTERS - 1)).view(np.int64), hashes >> (64 - _RANK_BITS))
     return least
 
 
 def _number_words(values: pa.Array) -> np.ndarray:
+    """Return the bits of each fixed-width value as a uint64, ready for hashing."""
     width = values.type.byte_width
     return (
         np.frombuffer(values.buffers()[1], f"i{width}", len(values), values.offset * width)
@@ -82,6 +89,7 @@ def _number_words(values: pa.Array) -> np.ndarray:
 
 
 def _text_words(values: pa.Array) -> np.ndarray:
+    """Reduce each string to a uint64 for hashing, from its length and up to four 8-byte words."""
     _, ends, characters = values.buffers()
     offsets = np.frombuffer(ends, np.int32, len(values) + 1, 4 * values.offset).astype(np.int64)
     starts, lengths = offsets[:-1], np.diff(offsets)
@@ -90,7 +98,8 @@ def _text_words(values: pa.Array) -> np.ndarray:
         return words
     characters = characters if characters.size >= _WORD else characters.to_pybytes() + bytes(_WORD)
     at = np.ndarray(len(characters) - _WORD + 1, "<u8", characters, strides=(1,))
-    # The word of a short text has bytes of its neighbours: of the next, and at the end of the buffer of the one before.
+    # Shift out the bytes of adjacent strings: a short string's word overlaps the next one or, at the end of the buffer,
+    # the previous one.
     inside = np.minimum(starts, len(at) - 1)
     first = (
         at[inside]

@@ -1,9 +1,9 @@
-"""Smallest and largest value of a block of a column: what proves that a block cannot match, or that nothing overflows.
+"""Computes and compares the min/max statistics of column chunks, which prove that a block cannot match or a result
+cannot overflow.
 
-In: an array at rest. Out: SQL values; None where there is none to tell (all NULL, lists) or no finite one (a float with
-NaN has no largest value: NaN is above all numbers). Dead rows count, and a long text stands
-for itself by a prefix, so bounds are never too narrow but may be too wide. Texts compare by code point, which is the
-order of their UTF-8 bytes.
+A minimum or maximum is None if there is none (all NULL, lists). A float chunk with NaN has no maximum, because NaN
+sorts above all numbers. Deleted rows count and long strings are cut to a prefix, so the range may be too wide but is
+never too narrow. Strings compare by code point, which is the order of their UTF-8 bytes.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from cratepy.model import compute as pc
 from cratepy.model.arrow import MS_PER_DAY
 from cratepy.storage.operations import Bounds, ColumnRange, Scalar
 
-#: Characters of a text that a bound keeps.
+#: The number of characters of a string that a minimum or maximum keeps.
 _TEXT_BOUND_CHARS: Final = 32
 _LAST_BEFORE_SURROGATES: Final = 0xD7FF
 _FIRST_AFTER_SURROGATES: Final = 0xE000
@@ -33,7 +33,10 @@ class BlockStatistics(msgspec.Struct, frozen=True, array_like=True):
 
 
 def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
-    """Smallest and largest SQL value. 15 to 50 µs for 64k numbers, 1 ms for 64k texts."""
+    """Return the minimum and maximum of an array as SQL values.
+
+    Takes 15 to 50 µs for 64k numbers, and 1 ms for 64k strings.
+    """
     arrow_type = array.type
     if array.null_count == len(array):
         return None, None
@@ -45,7 +48,7 @@ def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
     elif pa.types.is_date32(arrow_type):
         array, factor = array.view(pa.int32()), MS_PER_DAY
     if array.null_count == 0 and pa.types.is_integer(array.type):
-        # Arrow's kernel takes 25 µs to begin.
+        # Arrow's kernel has a fixed overhead of 25 µs.
         values = array.to_numpy()
         return int(values.min()) * factor, int(values.max()) * factor
     found = None
@@ -60,7 +63,10 @@ def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
 
 
 def _float_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
-    """Return the bounds of floats. Every NaN is above all numbers, so there is no maximum beside one."""
+    """Return the minimum and maximum of a float array.
+
+    The maximum is None if there is a NaN, which sorts above all numbers.
+    """
     values = array.to_numpy(zero_copy_only=False) if array.null_count == 0 else array.drop_null().to_numpy()
     # Ten times faster than Arrow's kernel. A NaN anywhere makes both NaN.
     minimum, maximum = float(values.min()), float(values.max())
@@ -71,7 +77,7 @@ def _float_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
 
 
 def _text_above(text: str) -> str | None:
-    """A short text that is not below this one."""
+    """Return a short string that is greater than or equal to ``text``, or None if there is none."""
     if len(text) <= _TEXT_BOUND_CHARS:
         return text
     kept = text[:_TEXT_BOUND_CHARS]
@@ -84,7 +90,7 @@ def _text_above(text: str) -> str | None:
 
 
 def joined_bounds(blocks: Iterable[BlockStatistics]) -> Bounds | None:
-    """The bounds over several blocks, or None if one of them cannot tell."""
+    """Combine the statistics of several blocks. Return None if a block with values has no minimum or maximum."""
     minimum: Scalar = None
     maximum: Scalar = None
     nulls = rows = 0
@@ -101,7 +107,7 @@ def joined_bounds(blocks: Iterable[BlockStatistics]) -> Bounds | None:
 
 
 def may_match(block: BlockStatistics, wanted: ColumnRange) -> bool:
-    """Whether a row of the block may be in the range; when in doubt it may."""
+    """Return False if the statistics prove that no row of the block is in the range, otherwise True."""
     if wanted.is_null is True:
         return block.null_count > 0
     if wanted.is_null is None and wanted.minimum is None and wanted.maximum is None:
@@ -109,7 +115,7 @@ def may_match(block: BlockStatistics, wanted: ColumnRange) -> bool:
     if block.null_count == block.rows:
         return False
     if block.minimum is None:
-        # Earlier versions took a NaN with the sign bit for the least value, and wrote a maximum that is below it.
+        # Earlier versions treated a NaN with the sign bit as the minimum, and wrote a maximum that does not cover it.
         return True
     try:
         if wanted.maximum is not None and block.minimum > wanted.maximum:  # type: ignore[operator]
@@ -117,5 +123,5 @@ def may_match(block: BlockStatistics, wanted: ColumnRange) -> bool:
         if wanted.minimum is not None and block.maximum is not None and block.maximum < wanted.minimum:  # type: ignore[operator]
             return False
     except TypeError:
-        return True  # A value of another type than the column's: the filter will say.
+        return True  # The value's type differs from the column's; leave it to the filter.
     return True

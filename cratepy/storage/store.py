@@ -1,11 +1,9 @@
-"""All shards of a node: opens, closes and removes them, and makes their writes durable together.
+"""Opens, closes and removes the shard copies of a node.
 
-In: table definitions and allocation ids, as the cluster state tells. Out: :class:`Shard` objects; callbacks when writes
-are durable. Layout below ``path`` (the node's directory, ``path.data/nodes/0``; its lock file is the cluster's)::
+The copies share a committer for group commit, a column cache, and the memory for write buffers. Each copy has a
+directory below the node's directory (``path.data/nodes/0``, whose lock file the cluster layer owns):
 
-    indices/<table uuid>/<shard>/<allocation id>/     one shard copy
-
-A module of its own because shards share a committer, a column cache and the memory for write buffers.
+  indices/<table uuid>/<shard>/<allocation id>/
 """
 
 from __future__ import annotations
@@ -34,12 +32,14 @@ _DIRECTORY: Final = "indices"
 
 
 class ShardStore:
-    """See the module. Safe on all threads."""
+    """All shard copies of a node, and the resources that they share. Thread-safe."""
 
     def __init__(
         self, path: Path, *, clock: Clock, files: FileSystem | None = None, memory_bytes: int | None = None
     ) -> None:
-        """``memory_bytes``: what the process may have; of little, buffers and cached columns take an eighth each."""
+        """Create the store. Write buffers and the column cache each use at most an eighth of ``memory_bytes``, the
+        process's memory limit.
+        """
         self._path = path / _DIRECTORY
         self._memory_share = None if memory_bytes is None else memory_bytes // 8
         self._clock = clock
@@ -48,25 +48,25 @@ class ShardStore:
         self._committer = Committer()
         self._shards: dict[tuple[str, int], Shard] = {}
         self._by_table: dict[str, dict[int, Shard]] = {}
-        #: Held while a copy of the shard is opened or closed: a replica may be asked to follow while it is told to
-        #: lead, and both steps write files, which must not happen while the table's directory is deleted.
+        #: Held while a copy of the shard is opened or closed. A replica may be asked to follow while it is being
+        #: promoted, and both steps write files, which must not happen while the table's directory is being deleted.
         self._opening: dict[tuple[str, int], threading.Lock] = {}
-        #: The copies whose files are arriving, by table uuid, shard and directory name.
+        #: The copies whose files are being received, by table uuid, shard and directory name.
         self._incoming = weakref.WeakValueDictionary[tuple[str, int, str], IncomingCopy]()
-        #: What :meth:`shards` gives, until one is opened or closed.
+        #: The cached result of :meth:`shards`, reset when a copy is opened or closed.
         self._sorted: list[Shard] | None = None
         self._buffer_share = 0
-        #: Tables of which all names above their copies' directories are known to be durable, but those made since.
+        #: The tables whose parent directories are known to be durable, except for directories created since.
         self._named: set[str] = set()
-        #: Whether the name of the directory of all tables is known to be durable, and those in it that were there at the start.
+        #: True if the directory of all tables, and the entries it had at startup, are known to be durable.
         self._is_named = False
         self._lock = threading.Lock()
-        #: Of all shards here, see :meth:`Shard.share_turns`.
+        #: Shared by all shards; see :meth:`Shard.share_small_segment_lock`.
         self._segment_turn = threading.Lock()
 
     @property
     def path(self) -> Path:
-        """The node's directory: on the disk whose space counts."""
+        """Return the node's data directory, whose disk determines the free space."""
         return self._path.parent
 
     def open_shard(
@@ -80,11 +80,12 @@ class ShardStore:
         following: Following | None = None,
         is_wanted: Callable[[], bool] = lambda: True,
     ) -> Shard:
-        """Open a copy and replay its translog; with ``create`` an empty one is made if there is none under this id.
+        """Open a shard copy and replay its translog. With ``create``, create an empty copy if none has this allocation
+        id.
 
-        ``is_wanted`` is asked when nobody else opens a copy of the shard any more. Raises StaleRouting: it is not; ShardFailed
-        (damaged, not there) and OSError; of one that follows Diverged, too. Another copy of the shard that is open here is closed first.
-        Blocks for as long as the replay takes; other shards go on meanwhile.
+        Any other open copy of the shard is closed first. Blocks during the replay, without affecting other shards.
+        ``is_wanted`` is called once no other thread is opening this shard; if it returns False, StaleRouting is raised.
+        Also raises ShardFailed (corrupt or missing), OSError, and for a replica Diverged.
         """
         with self._get_opening_lock(definition.uuid, shard):
             if not is_wanted():
@@ -129,7 +130,7 @@ class ShardStore:
                 opened.close()
                 raise
         except BaseException:
-            # What half an attempt has left is not new to the next one.
+            # The next attempt will not regard the directories left by this one as new, so make it sync them all.
             self._named.discard(definition.uuid)
             self._is_named = False
             raise
@@ -142,10 +143,11 @@ class ShardStore:
         return opened
 
     def _sync_names(self, directory: Path, *, is_new: bool) -> None:
-        """Make durable that the directories above are there: who made them may have been killed before it did.
+        """Sync the parent directories of a copy, because the process that created them may have been killed before
+        doing so.
 
-        After the files, because one commit of the file system's journal takes along what was made before: the first
-        sync costs one, and the others find nothing to do.
+        This runs after the files are synced: one journal commit covers all earlier changes, so only the first sync
+        costs anything.
         """
         of_shard, of_table = directory.parent, directory.parent.parent
         self._files.sync_directory(of_shard)
@@ -161,7 +163,10 @@ class ShardStore:
             self._named.add(of_table.name)
 
     def incoming(self, table_uuid: str, shard: int, allocation_id: str, manifest: Manifest) -> IncomingCopy:
-        """Where the files of a copy go that another node sends; then it is opened as any other."""
+        """Start receiving a copy's files from another node.
+
+        Once they are complete, the copy is opened like any other.
+        """
         directory = self._path / table_uuid / str(shard) / allocation_id
         incoming = IncomingCopy(self._files, directory, manifest, allocation_id=allocation_id)
         with self._lock:
@@ -169,34 +174,34 @@ class ShardStore:
         return incoming
 
     def shard(self, table_uuid: str, shard: int) -> Shard | None:
-        """The copy here that is written to and read, if there is one that leads."""
+        """Return the open copy of a shard if it is the primary, otherwise None."""
         copy = self._shards.get((table_uuid, shard))
         return copy if copy is not None and copy.is_leading else None
 
     def copy(self, table_uuid: str, shard: int) -> Shard | None:
-        """The open copy, whether it leads or follows another one."""
+        """Return the open copy of a shard, whether primary or replica, or None."""
         return self._shards.get((table_uuid, shard))
 
     def shards(self) -> list[Shard]:
-        """Open shards, failed ones too, by table and number."""
+        """Return all open copies, including failed ones, sorted by table and shard number."""
         with self._lock:
             if self._sorted is None:
                 self._sorted = [self._shards[key] for key in sorted(self._shards)]
             return self._sorted.copy()
 
     def shards_of(self, table_uuid: str) -> list[Shard]:
-        """The open shards of one table, by number."""
+        """Return the open copies of one table, sorted by shard number."""
         with self._lock:
             shards = self._by_table.get(table_uuid, {})
             return [shards[number] for number in sorted(shards)]
 
     def update_definition(self, definition: TableDefinition) -> None:
-        """Tell the open shards of a table its new columns."""
+        """Apply a new table definition to the table's open copies."""
         for shard in self.shards_of(definition.uuid):
             shard.update_definition(definition)
 
     def close_shard(self, table_uuid: str, shard: int) -> None:
-        """Close a shard and keep its files; not open is fine."""
+        """Close the open copy of a shard, if there is one, and keep its files."""
         with self._get_opening_lock(table_uuid, shard):
             self._close_shard(table_uuid, shard)
 
@@ -220,7 +225,10 @@ class ShardStore:
             found.close()
 
     def remove_copy(self, table_uuid: str, shard: int, allocation_id: str) -> bool:
-        """Close and delete a directory as :meth:`copies_on_disk` names it. Return False if it did not exist."""
+        """Close a copy and delete its directory, identified as in :meth:`copies_on_disk`.
+
+        Return False if it did not exist.
+        """
         with self._lock:
             incoming = self._incoming.get((table_uuid, shard, allocation_id))
         if incoming is not None:
@@ -232,7 +240,7 @@ class ShardStore:
             return self._remove(self._path / table_uuid / str(shard) / allocation_id)
 
     def copies_on_disk(self) -> list[tuple[str, int, str]]:
-        """(table uuid, shard, allocation id) of every copy that has files here."""
+        """Return the (table uuid, shard, allocation id) of every copy that has files on this node."""
         found = []
         for uuid in self.table_uuids_on_disk():
             for shard in filter(str.isdecimal, self._files.names(self._path / uuid)):
@@ -240,7 +248,10 @@ class ShardStore:
         return found
 
     def read_last_seq_no(self, table_uuid: str, shard: int, allocation_id: str) -> int:
-        """Return how far a copy on this disk has come, open or not. Raises ShardFailed and OSError."""
+        """Return the last logged seq_no of a copy on this node, whether or not it is open.
+
+        Raises ShardFailed and OSError.
+        """
         with self._get_opening_lock(table_uuid, shard):
             copy = self.copy(table_uuid, shard)
             if copy is not None and copy.allocation_id == allocation_id:
@@ -260,8 +271,8 @@ class ShardStore:
     def remove_table(self, table_uuid: str) -> None:
         """Close a table's shards and delete their files, including copies that are being opened or received.
 
-        Not durably: a commit of the file system's journal for every DROP TABLE would hold up the next statements, and
-        files that a power cut brings back are found and deleted by the next start, which knows what was dropped.
+        The deletion is not synced, because a journal commit for every DROP TABLE would delay the next statements. If a
+        power cut brings files back, the next start deletes them, since it knows which tables were dropped.
         """
         with self._lock:
             incoming = [copy for key, copy in self._incoming.items() if key[0] == table_uuid]
@@ -279,11 +290,11 @@ class ShardStore:
                 del self._opening[key]
 
     def table_path(self, table_uuid: str) -> Path:
-        """The directory of a table's shards."""
+        """Return the directory that holds a table's shards."""
         return self._path / table_uuid
 
     def table_uuids_on_disk(self) -> list[str]:
-        """Tables that have files here, open or not: what a node may still have to remove."""
+        """Return the uuids of all tables that have files on this node, whether or not they are open."""
         return self._files.names(self._path) if self._files.exists(self._path) else []
 
     def _remove(self, directory: Path) -> bool:
@@ -294,14 +305,15 @@ class ShardStore:
         return True
 
     def when_durable(self, shard: Shard, position: int, done: Callable[[BaseException | None], None]) -> None:
-        """Call ``done`` on the committer's thread: None once ``position`` is durable, else the ShardFailed.
+        """Call ``done`` on the committer's thread with None once ``position`` is durable, or with the ShardFailed
+        error.
 
-        ``done`` must be short: all writers of the node wait behind it. Raises TooManyRequests.
+        ``done`` must be quick, because all writers of the node wait for it. Raises TooManyRequests.
         """
         self._committer.wait(shard, position, done)
 
     def on_commit(self, listener: Callable[[], None]) -> None:
-        """Call it on the committer's thread each time some ``done`` callbacks were called, once for all of them."""
+        """Register a listener that is called on the committer's thread once after each group of ``done`` callbacks."""
         self._committer.listeners.append(listener)
 
     @property
@@ -314,7 +326,10 @@ class ShardStore:
 
     @property
     def buffered_bytes(self) -> int:
-        """Estimated bytes of rows that are in no segment; callers hold writes back above :attr:`buffered_bytes_max`."""
+        """Return the estimated memory of all buffered rows.
+
+        Callers hold back writes above :attr:`buffered_bytes_max`.
+        """
         with self._lock:
             return sum(shard.buffered_bytes for shard in self._shards.values())
 
@@ -323,10 +338,12 @@ class ShardStore:
         return self._at_most(limits.WRITE_BUFFER_BYTES_MAX)
 
     def _at_most(self, size: int) -> int:
+        """Return ``size``, capped at an eighth of the process's memory limit if there is one."""
         return size if self._memory_share is None else min(size, self._memory_share)
 
     def _share_buffer(self, opened: Shard | None) -> None:
-        # Half of the memory, so that shards at their share leave room for the ones being frozen just then.
+        """Recompute each open shard's write buffer quota after a copy was opened or closed."""
+        # Distribute only half of the memory, to leave room for frozen buffers that are being written.
         share = self.buffered_bytes_max // 2 // max(1, len(self._shards))
         share = max(limits.SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
         if share != self._buffer_share:
@@ -337,7 +354,7 @@ class ShardStore:
             opened.buffer_bytes_max = share
 
     def close(self) -> None:
-        """Close every shard durably, then answer whoever still waits."""
+        """Close every shard durably, then notify the remaining durability waiters."""
         for shard in self.shards():
             self.close_shard(shard.table_uuid, shard.shard)
         self._committer.close()

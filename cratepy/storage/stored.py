@@ -1,9 +1,9 @@
-"""Blocks of a segment: encoded columns of a memory map, checked when first touched, read as arrays or cell by cell.
+"""Reads the blocks of a segment from its memory-mapped ``columns`` file, as arrays or cell by cell.
 
-In: the map of ``columns`` and the pieces that ``meta`` lists. Out: arrays at rest or in flight, cell readers. A piece's
-checksum is compared before its bytes are looked at for the first time, so that damage becomes :class:`SegmentDamaged`
-and never an answer. Segments of earlier versions may have texts that are not UTF-8: those are mended as they are read,
-and by the next merge for good. What is decompressed is kept in the node's bounded cache; what can be read in place is not kept.
+A column chunk's checksum is verified before its first use, so corruption raises :class:`SegmentDamaged` and never
+produces a wrong result. Segments from earlier versions may contain invalid UTF-8, which is repaired on read and
+permanently by the next merge. Decompressed data is kept in the node's bounded cache; data that can be read in place is
+not cached.
 """
 
 from __future__ import annotations
@@ -27,14 +27,15 @@ from cratepy.storage.decoding import decode, decode_views, piece_reader
 from cratepy.storage.encoding import Encoding, Piece
 from cratepy.storage.hashing import checksum_of
 
-#: Level 3 saves a tenth more than level 1 and takes twice as long, 2 µs a row of 31 columns; above it little is gained.
+#: Level 3 saves a tenth more than level 1 and takes twice as long (2 µs per row of 31 columns). Higher levels gain
+#: little.
 ZSTD: Final = pa.Codec("zstd", compression_level=3)
-#: Of less than one row in so many, texts are copied: to make views of all would read all.
+#: If fewer than one row in this many is selected, strings are copied, because building views would read all of them.
 _FEW_ROWS: Final = 16
-#: What an entry of the cache costs beside its buffers.
+#: The overhead of a cache entry in addition to its buffers.
 _ENTRY_BYTES: Final = 512
 _READER_BYTES: Final = 2_048
-#: SQL types to read the key column as that ``_id`` is the text of.
+#: The SQL type for reading a key column that ``_id`` is derived from, by storage type.
 _KEY_TYPES: Final[dict[pa.DataType, DataType]] = {
     pa.int8(): BYTE,
     pa.int16(): SMALLINT,
@@ -46,11 +47,11 @@ _KEY_TYPES: Final[dict[pa.DataType, DataType]] = {
 
 
 class SegmentDamaged(ShardFailed):
-    """Bytes that were read are not the bytes that were written."""
+    """A segment file is corrupt: the bytes read differ from the bytes written."""
 
 
 class StoredColumns:
-    """What the blocks of a segment share."""
+    """The mapped ``columns`` file of a segment and its schema, shared by all its blocks."""
 
     __slots__ = ("cache", "data", "has_sound_texts", "key", "path", "places", "schema")
 
@@ -70,13 +71,15 @@ class StoredColumns:
         self.cache = cache
         self.key = key
         self.has_sound_texts = has_sound_texts
-        #: Source → place of its piece in a block.
+        #: The index of each source among a block's column chunks.
         self.places: Mapping[str, int] = {name: place for place, name in enumerate(schema.names)}
 
 
 @dataclass(frozen=True, slots=True)
 class KeptBlock:
-    """A block for a new segment that need not be encoded again: pieces and their bytes."""
+    """An already encoded block that a merge copies into the new segment unchanged: its column chunks
+    and their bytes.
+    """
 
     num_rows: int
     pieces: Sequence[tuple[Piece, pa.Buffer]]
@@ -91,7 +94,7 @@ def _read_null(row: int) -> None:
 
 
 class StoredBlock:
-    """Rows of one block; the counterpart of :class:`~cratepy.storage.blocks.Block`. Safe on all threads."""
+    """One block of a segment; the on-disk counterpart of :class:`~cratepy.storage.blocks.Block`. Thread-safe."""
 
     __slots__ = ("_checked", "_columns", "_sound", "index", "pieces", "readers", "row_count")
 
@@ -100,11 +103,12 @@ class StoredBlock:
         self.index = index
         self.row_count = rows
         self.pieces = pieces
-        #: Readers that hold no bytes of their own, by source; more than ``BLOCK_READERS_MAX`` are the cache's.
+        #: The cell readers that read in place, by source. Beyond ``BLOCK_READERS_MAX``, readers go into the node's
+        #: cache.
         self.readers: dict[str, CellReader] = {}
-        #: 1: the piece's checksum was right.
+        #: 1 for each column chunk whose checksum has been verified.
         self._checked = bytearray(len(pieces))
-        #: By place whether all texts are UTF-8, as far as it was asked; only for segments that do not say so.
+        #: Cached UTF-8 validity by column index. Used only for segments that do not guarantee it.
         self._sound: dict[int, bool] = {}
 
     @property
@@ -113,16 +117,16 @@ class StoredBlock:
 
     @property
     def raw_bytes(self) -> int:
-        """Bytes of the encoded columns before compression."""
+        """Return the size of the encoded columns before compression."""
         return sum(piece.raw_size or piece.size for piece in self.pieces)
 
     @property
     def batch(self) -> pa.RecordBatch:
-        """All columns at rest, decoded anew."""
+        """Decode all columns in storage representation, without caching."""
         return self.batch_of(self.schema)
 
     def batch_of(self, schema: pa.Schema) -> pa.RecordBatch:
-        """Some of the columns at rest, decoded anew."""
+        """Decode the columns of ``schema`` in storage representation, without caching."""
         arrays = [self._array(self._columns.places[name]) for name in schema.names]
         return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
@@ -130,17 +134,22 @@ class StoredBlock:
         return source in self._columns.places
 
     def described(self, source: str) -> Piece | None:
-        """What ``meta`` says of a column; its bytes are not looked at."""
+        """Return a column chunk's metadata without reading its bytes, or None if the block lacks the column."""
         place = self._columns.places.get(source)
         return None if place is None else self.pieces[place]
 
     def column(self, source: str) -> pa.Array | None:
-        """The array at rest, decoded anew, or None: the column was added later, all its values are NULL."""
+        """Decode a column in storage representation, without caching.
+
+        Return None if it was added later and so is all NULL.
+        """
         place = self._columns.places.get(source)
         return None if place is None else self._array(place)
 
     def flight(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
-        """The column in flight (the rows ``live`` of it), and the bytes of memory it holds beside the map."""
+        """Return the rows ``live`` of a column in execution representation, and the memory they use beyond the mapped
+        file.
+        """
         place = self._columns.places[source]
         piece = self._followed(place)
         target, at_rest = arrow_type(data_type), self.schema.field(place).type
@@ -160,11 +169,15 @@ class StoredBlock:
         return array, _ENTRY_BYTES + (0 if is_map else array.get_total_buffer_size())
 
     def are_few(self, piece: Piece, places: np.ndarray) -> bool:
-        """Whether these rows of a column of texts are copied instead of viewed."""
+        """Return True if so few rows of a PLAIN string chunk are selected that copying them is cheaper than building
+        views.
+        """
         return piece.encoding is Encoding.PLAIN and len(places) * _FEW_ROWS < self.row_count
 
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
-        """The codes of a column (of the rows ``live``) if it is stored as such, and the bytes they may hold beside the map."""
+        """Return the dictionary codes of the rows ``live`` (None if not stored as codes), and the memory they may use
+        beyond the mapped file.
+        """
         place = self._columns.places[source]
         piece, at_rest = self._piece(place), self.schema.field(place).type
         if not has_codes(piece, at_rest) or at_rest != stored_type(data_type) or not self._is_sound(place):
@@ -175,7 +188,9 @@ class StoredBlock:
         return codes, made + piece.raw_size + VIEW_BYTES * piece.count + _ENTRY_BYTES
 
     def _followed(self, place: int) -> Piece:
-        """The piece that holds the characters: of the key column if this is the same text."""
+        """Return the verified chunk at a column index, or the key column's chunk if it is a SAME reference to a string
+        column.
+        """
         piece = self._piece(place)
         if piece.encoding is Encoding.SAME:
             other = self._columns.places[piece.source]
@@ -184,6 +199,9 @@ class StoredBlock:
         return piece
 
     def _array(self, place: int) -> pa.Array:
+        """Decode the column at an index in storage representation, resolving SAME references and repairing invalid
+        UTF-8.
+        """
         piece, at_rest = self._piece(place), self.schema.field(place).type
         if piece.encoding is not Encoding.SAME:
             array = decode(piece, self._bytes(piece), self.row_count, at_rest)
@@ -195,11 +213,11 @@ class StoredBlock:
 
     @property
     def has_sound_texts(self) -> bool:
-        """Whether every text of the block is UTF-8."""
+        """Return True if every string in the block is valid UTF-8."""
         return self._columns.has_sound_texts or all(self._is_sound(place) for place in range(len(self.pieces)))
 
     def _is_sound(self, place: int) -> bool:
-        """Whether the texts of a column, if it has any, are UTF-8."""
+        """Return True if the column at this index contains no invalid UTF-8."""
         if self._columns.has_sound_texts:
             return True
         sound = self._sound.get(place)
@@ -215,7 +233,7 @@ class StoredBlock:
     # --- bytes -------------------------------------------------------------------------------------------------------
 
     def _piece(self, place: int) -> Piece:
-        """The piece; its checksum was right."""
+        """Return the column chunk at an index, verifying its checksum on first use. Raises SegmentDamaged."""
         piece = self.pieces[place]
         if not self._checked[place]:
             data = self._columns.data.slice(piece.offset, piece.size)
@@ -228,17 +246,20 @@ class StoredBlock:
         return piece
 
     def check(self, source: str) -> None:
-        """Compare the checksum of a column, which is there; raises SegmentDamaged."""
+        """Verify the checksum of a column that the block has. Raises SegmentDamaged."""
         self._piece(self._columns.places[source])
 
     def _bytes(self, piece: Piece) -> pa.Buffer:
+        """Return a column chunk's encoded bytes, decompressing them if necessary."""
         data = self._columns.data.slice(piece.offset, piece.size)
         if piece.raw_size:
             return ZSTD.decompress(data, decompressed_size=piece.raw_size)
         return data
 
     def kept(self) -> KeptBlock:
-        """The block as it is on disk, checked; for another segment of the same schema and codec."""
+        """Return the block's verified on-disk bytes, for copying into another segment with the same
+        schema and codec.
+        """
         pieces = [self._piece(place) for place in range(len(self.pieces))]
         return KeptBlock(
             self.row_count, [(piece, self._columns.data.slice(piece.offset, piece.size)) for piece in pieces]
@@ -247,6 +268,7 @@ class StoredBlock:
     # --- cells -------------------------------------------------------------------------------------------------------
 
     def reader(self, source: str, data_type: DataType) -> CellReader:
+        """Return a cached function that maps a row position to the column's SQL value."""
         found = self.readers.get(source)
         if found is not None:
             return found
@@ -278,17 +300,18 @@ class StoredBlock:
         return cached
 
     def _key_reader(self, piece: Piece) -> CellReader:
+        """Return a cell reader for ``_id`` that reads the key column and converts the value to a string."""
         source = piece.source
         data_type = _KEY_TYPES[self.schema.field(self._columns.places[source]).type]
         read, in_place = self.reader, self.reader(source, data_type)
         if source in self.readers:
-            # It holds no memory that the cache should be able to give back.
+            # This reader works in place, so capturing it pins no memory that the cache should be able to evict.
             return in_place if data_type is TEXT else lambda row: str(in_place(row))
         if data_type is TEXT:
             return lambda row: read(source, data_type)(row)
         return lambda row: str(read(source, data_type)(row))
 
     def document(self, row: int, layout: Any) -> dict[str, Any]:
-        """The row as an object of its columns that are not NULL, as ``_doc`` shows it."""
+        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
         values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
         return {name: value for name, value in values if value is not None}

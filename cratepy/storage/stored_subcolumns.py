@@ -1,11 +1,12 @@
-"""Subcolumns of object columns as columns of a segment: shredded from the JSON text when a segment is written.
+"""Extracts ("shreds") the sub-columns of object columns from their JSON text into separate segment columns.
 
-In: an object column at rest (JSON text, or lists of it) and some of its subcolumns. Out: one array at rest per subcolumn, equal to what
-the subscript gives row by row. A module of its own because it is work per row at C speed: Arrow's JSON reader takes all texts of a
-block at once (0.3 µs a row and subcolumn, without Python's lock). A value it does not take as declared sends the block the
-other way, each text decoded once; so are wide objects of which each row has little. The text stays the truth: subcolumns can be
-made again from it at any time, so a segment written before a subcolumn was declared needs nothing, and scans decode it on
-demand. Decision 0012. Does not do yet: subcolumns inside IGNORED objects and in arrays of arrays of objects.
+Each extracted array equals what the subscript operator returns row by row. Arrow's JSON reader parses a whole block at
+once (0.3 µs per row and sub-column, without the GIL). If a value does not have its declared type, the block is decoded
+in Python instead, as are wide, sparse objects.
+
+The JSON text remains the source of truth. A segment written before a sub-column was declared needs no migration,
+because scans extract it on demand. See decision 0012. Sub-columns inside IGNORED objects and in arrays of arrays of
+objects are not supported yet.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ if TYPE_CHECKING:
     from cratepy.storage.blocks import Layout
     from cratepy.storage.cells import CellReader
 
-#: Kinds that Arrow's reader parses as the subscript does, and the type it is to parse them as.
+#: The type kinds that Arrow's JSON reader parses exactly like the subscript operator, and the Arrow type to parse each
+#: as.
 _PARSED: Final[dict[str, pa.DataType]] = {
     "boolean": pa.bool_(),
     "byte": pa.int64(),
@@ -44,20 +46,21 @@ _PARSED: Final[dict[str, pa.DataType]] = {
     "timestamp without time zone": pa.int64(),
 }
 _ARROW_ERRORS: Final = (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplementedError, pa.ArrowKeyError, ValueError)
-#: Arrow's reader takes 0.1 µs for each subcolumn of each row, there or not; from so many subcolumns on it may be slower.
+#: Above this many sub-columns Arrow's reader may be slower, as it takes 0.1 µs per row and sub-column even for absent
+#: ones.
 _WIDE: Final = 64
-#: Objects with fewer of their subcolumns than this part are decoded in Python, which works per value that is there …
+#: Objects with a smaller fraction of their sub-columns present are decoded in Python, whose cost is per present value.
 _SPARSE: Final = 0.2
-#: … as so many rows of a block show.
+#: The number of rows of a block that are sampled to measure that fraction.
 _SAMPLE_ROWS: Final = 16
-#: An integer in JSON that a double may not hold.
+#: Matches a JSON integer that a double may not represent exactly.
 _LONG_INTEGER: Final = r"[:,\[]-?\d{16,}[,\]}]"
-#: The name of the object in what Arrow's reader parses.
+#: The key under which each object is wrapped for Arrow's reader.
 _ROOT: Final = "v"
 
 
 class StoredRows(Protocol):
-    """Blocks of segments, whatever wrote them."""
+    """The interface of a block of rows from which columns can be read."""
 
     @property
     def row_count(self) -> int: ...
@@ -71,7 +74,9 @@ class StoredRows(Protocol):
 
 
 def with_subcolumn_fields(schema: pa.Schema, layout: Layout) -> pa.Schema:
-    """A segment's schema with a field for each subcolumn of the object columns it has, in front of the system columns."""
+    """Return a segment schema with a field for each sub-column of its object columns, placed before the
+    system columns.
+    """
     names = set(schema.names)
     fields = [
         pa.field(subcolumn.source, stored_type(subcolumn.type))
@@ -85,14 +90,14 @@ def with_subcolumn_fields(schema: pa.Schema, layout: Layout) -> pa.Schema:
 
 
 def shredded(batches: Iterable[pa.RecordBatch], schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch]:
-    """The batches with the subcolumns that ``schema`` has, those they have already as they are; other columns unchanged."""
+    """Yield the batches with any missing sub-columns of ``schema`` added. Existing columns are unchanged."""
     wanted = [layout.leaves[name] for name in schema.names if is_subcolumn_source(name)]
     for batch in batches:
         yield with_subcolumns(batch, wanted) if wanted else batch
 
 
 def with_subcolumns(batch: pa.RecordBatch, wanted: Sequence[Subcolumn]) -> pa.RecordBatch:
-    """The batch with the wanted subcolumns; system columns stay last."""
+    """Return the batch with the ``wanted`` sub-columns added, keeping the system columns last."""
     missing: dict[str, list[Subcolumn]] = {}
     present = {field.name: field.type for field in batch.schema}
     for subcolumn in wanted:
@@ -111,7 +116,10 @@ def with_subcolumns(batch: pa.RecordBatch, wanted: Sequence[Subcolumn]) -> pa.Re
 
 
 def subcolumn_in_flight(block: StoredRows, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[pa.Array, int]:
-    """A subcolumn that the block does not have as a column, the rows ``live`` of it, and its bytes of memory."""
+    """Extract a sub-column that the block does not store.
+
+    Return its rows ``live`` in execution representation, and their memory.
+    """
     base = block.column(subcolumn.base)
     if base is None:
         count = block.row_count if live is None else len(live)
@@ -123,7 +131,7 @@ def subcolumn_in_flight(block: StoredRows, subcolumn: Subcolumn, live: np.ndarra
 
 
 def subcolumn_reader(subcolumn: Subcolumn, whole: CellReader) -> CellReader:
-    """Single cells of a leaf: part of the object that ``whole`` reads."""
+    """Return a cell reader that extracts a sub-column from the object that ``whole`` reads."""
 
     def read(row: int) -> Any:
         return _value(whole(row), subcolumn)
@@ -135,7 +143,9 @@ def subcolumn_reader(subcolumn: Subcolumn, whole: CellReader) -> CellReader:
 
 
 def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
-    """The subcolumns of a column at rest: JSON texts, or lists of them for an array of objects."""
+    """Extract one array per sub-column from a stored object column (JSON strings, or lists of them for an array of
+    objects).
+    """
     if not subcolumns:
         return []
     if objects.null_count == len(objects):
@@ -146,18 +156,22 @@ def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
         try:
             return _by_arrow(objects, subcolumns)
         except _ARROW_ERRORS:
-            pass  # Some value is not what the type says at first sight: look at each.
+            pass  # Some value does not have its declared type, so decode each in Python.
     return _by_decoding(objects, subcolumns)
 
 
 def _is_parsed(data_type: DataType) -> bool:
+    """Return True if Arrow's JSON reader can parse this type with the same result as the subscript operator."""
     while data_type.element is not None:
         data_type = data_type.element
     return data_type.kind in _PARSED and data_type.length is None
 
 
 def _by_arrow(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
-    """Raises one of ``_ARROW_ERRORS`` if a value is not of its subcolumn's type as it is written."""
+    """Extract sub-columns with Arrow's JSON reader.
+
+    Raises one of ``_ARROW_ERRORS`` if a value does not have its declared type.
+    """
     if pa.types.is_list(objects.type):
         inner = [_below(subcolumn, 0) for subcolumn in subcolumns]
         return _of_elements(objects, lambda texts: _by_arrow(texts, inner))
@@ -175,7 +189,9 @@ def _has_large_doubles(array: pa.Array) -> bool:
 
 
 def _of_elements(lists: pa.Array, parts_of: Callable[[pa.Array], list[pa.Array]]) -> list[pa.Array]:
-    """Lists of the parts of all elements."""
+    """Apply ``parts_of`` to the flattened elements of ``lists``, and regroup each resulting array into
+    the same lists.
+    """
     first, last = lists.offsets[0].as_py(), lists.offsets[-1].as_py()
     offsets = pc.subtract(lists.offsets, first)
     mask = lists.is_null() if lists.null_count else None
@@ -183,13 +199,15 @@ def _of_elements(lists: pa.Array, parts_of: Callable[[pa.Array], list[pa.Array]]
 
 
 def _below(subcolumn: Subcolumn, keys: int) -> Subcolumn:
-    """The subcolumn as it is in an element of its array, ``keys`` keys further down."""
+    """Return the sub-column as seen from one element of its array, with the first ``keys`` keys removed
+    from its path.
+    """
     assert subcolumn.type.element is not None
     return msgspec.structs.replace(subcolumn, path=subcolumn.path[keys:], type=subcolumn.type.element, array_at=None)
 
 
 class _Shape:
-    """The tree of objects that some subcolumns are in, as Arrow's reader must be told it."""
+    """The nested object structure that contains some sub-columns, used to build the schema for Arrow's JSON reader."""
 
     def __init__(self, subcolumns: Sequence[Subcolumn]) -> None:
         self._parts: dict[str, _Shape] = {}
@@ -218,7 +236,7 @@ def _parse_type(data_type: DataType) -> pa.DataType:
 
 
 def _parsed_objects(texts: pa.Array, shape: pa.DataType) -> pa.Array:
-    """The texts as structs of ``shape``; what else they hold is not looked at."""
+    """Parse JSON strings into structs of type ``shape``, ignoring all other keys."""
     lines = pc.binary_join_element_wise(f'{{"{_ROOT}":', pc.fill_null(texts, "null"), "}\n", "")
     assert lines.null_count == 0
     _, offsets, data = lines.buffers()
@@ -240,7 +258,7 @@ def _parsed_objects(texts: pa.Array, shape: pa.DataType) -> pa.Array:
 
 
 def _leaf_array(array: pa.Array, subcolumn: Subcolumn) -> pa.Array:
-    """The part of structs at the subcolumn's path; NULL where an object above it is."""
+    """Extract a sub-column from parsed structs. It is NULL where an enclosing object is NULL."""
     if subcolumn.array_at is None:
         return pc.struct_field(array, list(subcolumn.path)) if subcolumn.path else array
     lists = pc.struct_field(array, list(subcolumn.path[: subcolumn.array_at]))
@@ -249,6 +267,7 @@ def _leaf_array(array: pa.Array, subcolumn: Subcolumn) -> pa.Array:
 
 
 def _by_decoding(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
+    """Extract sub-columns by decoding each JSON string in Python. Handles values of any type."""
     decode = msgspec.json.decode
     values: list[Any]
     if pa.types.is_list(objects.type):
@@ -265,20 +284,22 @@ def _by_decoding(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.
 
 
 def _is_sparse(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> bool:
-    """Whether few of the subcolumns are there, going by some of the rows."""
+    """Return True if a sample of the rows shows that few of the sub-columns are present."""
     sample = objects.take(pa.array(np.linspace(0, len(objects) - 1, _SAMPLE_ROWS, dtype=np.int64)))
     present = sum(len(part) - part.null_count for part in _by_presence(sample, subcolumns))
     return bool(present < _SPARSE * len(sample) * len(subcolumns))
 
 
 def _by_presence(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
-    """For objects of many subcolumns: work per value that is there, while Arrow's reader works per row and subcolumn."""
+    """Extract sub-columns of wide, sparse objects in Python, at a cost per present value rather than per row and
+    sub-column.
+    """
     tree: dict[str, Any] = {}
     for place, subcolumn in enumerate(subcolumns):
         node, depth = tree, len(subcolumn.path) if subcolumn.array_at is None else subcolumn.array_at
         for key in subcolumn.path[: depth - 1]:
             node = node.setdefault(key, {})
-        # A place, or the places and the rest of the paths in an array of objects.
+        # Each entry has an output index and, inside an array of objects, the rest of the path.
         below = msgspec.structs.replace(subcolumn, path=subcolumn.path[depth:])
         node.setdefault(subcolumn.path[depth - 1], []).append((place, below))
     rows: list[list[int]] = [[] for _ in subcolumns]
@@ -305,7 +326,7 @@ def _by_presence(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.
 
 
 def _scattered(values: list[Any], rows: list[int], count: int, data_type: DataType) -> pa.Array:
-    """The values at these rows of a column, all else NULL."""
+    """Return an array of ``count`` rows with ``values`` at ``rows`` and NULL elsewhere."""
     if not values:
         return pa.nulls(count, stored_type(data_type))
     array = to_arrow([read_stored_value(value, data_type) for value in values], data_type, at_rest=True)
@@ -319,11 +340,11 @@ def _scattered(values: list[Any], rows: list[int], count: int, data_type: DataTy
 
 
 def _value(value: Any, subcolumn: Subcolumn) -> Any:
-    """Return the sub-column in a decoded object; NULL where the object has a value of another type."""
+    """Return a sub-column's value from a decoded object, or NULL if the object has a value of another type there."""
     return read_stored_value(find_stored_value(value, subcolumn.path, subcolumn.array_at), subcolumn.type)
 
 
-#: For tests: both ways must give the same.
+#: The implementations, for tests that check that they agree.
 WAYS: Final[dict[str, Callable[[pa.Array, Sequence[Subcolumn]], list[pa.Array]]]] = {
     "arrow": _by_arrow,
     "decoding": _by_decoding,

@@ -1,11 +1,12 @@
-"""The ids that were deleted from a shard, for the mirrors that read its changes (:mod:`cratepy.storage.change_feed`).
+"""Remembers the ids deleted from a shard, for readers of its change feed (:mod:`cratepy.storage.change_feed`).
 
-They are kept by every copy while the table is published or being resized. Otherwise nothing is kept, and nothing costs anything.
+Every copy keeps tombstones while the table is published or being resized; otherwise none are kept and they cost
+nothing.
 
-    file  magic (8) | format (u32) | msgpack array of [id, seq_no, primary term, version]; its checksum is the manifest's
+  file: magic (8) | format (u32) | msgpack array of [id, seq_no, primary term, version]
 
-Flush writes what is kept beside the manifest; deletes after it are in the translog and come back by replay. Bounded: above
-``limits.TOMBSTONES_MAX`` the older half goes and the point rises, and who needs more has to copy all rows again.
+A flush writes the file next to the manifest, which holds its checksum. Later deletes are restored by translog replay.
+Above ``limits.TOMBSTONES_MAX`` the older half is dropped, and a reader that needs those must copy all rows again.
 """
 
 from __future__ import annotations
@@ -29,24 +30,24 @@ FORMAT: Final = 1
 
 _MAGIC: Final = b"CRPYTOMB"
 _HEADER: Final = struct.Struct("<8sI")
-#: seq_no, primary term, version.
+#: The seq_no, primary term and version of a delete.
 Tombstone = tuple[int, int, int]
 _Entry = tuple[str, int, int, int]
 _decode = msgspec.msgpack.Decoder(list[_Entry]).decode
 
 
 class Tombstones:
-    """See the module. Changed under the shard's write lock."""
+    """The deleted ids of one shard copy. Modified only under the shard's write lock."""
 
     __slots__ = ("by_id", "known_from")
 
     def __init__(self, entries: Iterable[_Entry] = (), *, known_from: int | None = None) -> None:
         self.by_id: dict[str, Tombstone] = {entry[0]: entry[1:] for entry in entries}
-        #: All deletes with this sequence number or a higher one are known; None: none are kept.
+        #: All deletes from this seq_no on are known. None if tombstones are not being kept.
         self.known_from = known_from
 
     def keep(self, *, is_wanted: bool, next_seq_no: int) -> None:
-        """Keep the deletes to come, with those that are kept already; or none."""
+        """Start or continue keeping tombstones if ``is_wanted``. Otherwise discard them all and stop."""
         if not is_wanted:
             self.known_from = None
             self.by_id = {}
@@ -54,7 +55,7 @@ class Tombstones:
             self.known_from = next_seq_no
 
     def after(self, seq_no: int) -> list[tuple[str, int]]:
-        """Id and sequence number of the deletes behind this operation, oldest first."""
+        """Return the (id, seq_no) of the deletes after ``seq_no``, oldest first."""
         newer = takewhile(lambda entry: entry[1][0] > seq_no, reversed(self.by_id.items()))
         return [(row_id, tombstone[0]) for row_id, tombstone in newer][::-1]
 
@@ -76,7 +77,7 @@ class Tombstones:
             self._trim()
 
     def forget(self, ids: Iterable[str]) -> None:
-        """These exist again: their rows say what is newest."""
+        """Remove the tombstones of ids that were inserted again."""
         if self.by_id:
             for row_id in ids:
                 self.by_id.pop(row_id, None)
@@ -86,7 +87,10 @@ class Tombstones:
 
 
 def write_tombstones(files: FileSystem, directory: Path, entries: list[_Entry], *, revision: int) -> FileEntry | None:
-    """Write them durably for the manifest of this revision, up to the name; None: there are none."""
+    """Write and sync the tombstones file for a manifest revision, or return None if there are none.
+
+    The caller syncs the directory.
+    """
     if not entries:
         return None
     name = f"{PREFIX}{revision}"
@@ -101,7 +105,7 @@ def write_tombstones(files: FileSystem, directory: Path, entries: list[_Entry], 
 
 
 def read_tombstones(files: FileSystem, directory: Path, entry: FileEntry | None) -> list[_Entry]:
-    """Raises ShardFailed for damage and for a newer format."""
+    """Read the entries of a tombstones file. Raises ShardFailed if it is missing, corrupt or in a newer format."""
     if entry is None:
         return []
     path = directory / entry.name

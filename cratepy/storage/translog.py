@@ -1,22 +1,21 @@
-"""The write-ahead log of a shard: what was written since the last flush, in order.
+"""Writes and reads translog files: the write-ahead log of everything written to a shard since its last flush.
 
-In: payloads (:mod:`cratepy.storage.records` gives them meaning). Out: the same payloads after a crash. One file per
-generation; a flush starts the next one.
+There is one file per generation, and a flush starts the next. :mod:`cratepy.storage.records` defines the payloads.
 
-    file    magic (8) | format (u32) | generation (u64) | file id (16) | crc32c (u32) | record | record | … | zeros
-    record  magic (u32) | payload length (u32) | crc32c (u32) | synced (u64) | payload
+  file    magic (8) | format (u32) | generation (u64) | file id (16) | crc32c (u32) | record | … | zeros
+  record  magic (u32) | payload length (u32) | crc32c (u32) | synced (u64) | payload
 
-A record's checksum starts from the file id and the record's offset, so that what a recycled block or a stale tail still
-holds never validates. ``synced`` is the file offset known to be durable when the record was written. It tells damage
-from a torn tail: after a power cut, records that were never synced may be missing in any combination, and the log is
-cut at the first of them; but a bad record below the ``synced`` of a good one *was* durable, so the disk lost it, and the
-shard is refused instead of silently shortened. ``close`` writes an empty record, so that after a clean stop every
-record is covered.
+A record's checksum is seeded with the file id and the record's offset, so stale data in a recycled block or an old tail
+never validates.
 
-The newest file has space reserved behind its records (:data:`limits.TRANSLOG_RESERVE_BYTES_MAX`): a growing file makes
-every fsync a commit of the file system's journal, and that waits for the data of whatever file was written just before.
-Zeros are no record, so the log ends there as it ends at a torn tail. A file that is not the newest ends with its last
-record: :meth:`TranslogWriter.seal`.
+``synced`` is the file offset that was known to be durable when the record was written. It distinguishes corruption from
+a torn tail. After a power cut, any unsynced records may be missing, and the log is truncated at the first gap. But a
+bad record below the ``synced`` offset of a valid one *was* durable, so the shard is refused instead of silently
+shortened. ``close`` writes an empty record, so that after a clean stop every record is covered in this way.
+
+The newest file has preallocated space after its records (:data:`limits.TRANSLOG_RESERVE_BYTES_MAX`). If the file grew,
+every fsync would commit the file system's journal and wait for the data of other recently written files. Zeros are not
+a record, so the log ends there as at a torn tail. Older files end with their last record (:meth:`TranslogWriter.seal`).
 """
 
 from __future__ import annotations
@@ -55,9 +54,10 @@ def translog_name(generation: int) -> str:
 
 
 class TranslogWriter:
-    """The generation being written. ``append`` is the shard writer's, ``sync`` may run on another thread beside it.
+    """Appends records to the current translog file. The shard's writer calls ``append``; ``sync`` may run concurrently
+    on another thread.
 
-    Records that somebody waits for are gathered and written by the sync, in one call for all of them.
+    Records whose writers wait for a sync are buffered, and the sync writes them all with one system call.
     """
 
     __slots__ = ("_file", "_gathered", "_given", "_reserved", "_seed", "_write_lock", "end", "generation", "synced")
@@ -66,22 +66,22 @@ class TranslogWriter:
         self._file = file
         self._seed: int = google_crc32c.value(file_id)
         self.generation = generation
-        #: File offset after the last record.
+        #: The file offset after the last record.
         self.end = end
-        #: File offset that is durable.
+        #: The file offset up to which the data is durable.
         self.synced = 0
         self._reserved = end
-        #: Up to here the disk has given the space: a write cannot find it full.
+        #: The file is preallocated up to this offset, so writes below it cannot find the disk full.
         self._given = 0
-        #: Records that the next write or sync writes to the file, all at once.
+        #: Buffered records, which the next write or sync writes to the file together.
         self._gathered: list[bytes] = []
         self._write_lock = threading.Lock()
 
     def append(self, payload: bytes, *, is_awaited: bool = False) -> int:
-        """Write a record to the system's cache; returns the file offset after it.
+        """Append a record without syncing, and return the file offset after it.
 
-        ``is_awaited``: nobody is told of it before a :meth:`sync`, so that may write it, together with others.
-        Raises OSError: the log is dead, unless the disk is full: then nothing was appended.
+        With ``is_awaited`` the record is not acknowledged before a :meth:`sync`, so it may stay buffered until then.
+        After an OSError the log is unusable, unless the disk is full, in which case nothing was appended.
         """
         length = len(payload)
         assert length <= limits.TRANSLOG_RECORD_BYTES_MAX, "callers split bigger batches"
@@ -98,7 +98,7 @@ class TranslogWriter:
             is_gathered = False
         record = _RECORD.pack(_RECORD_MAGIC, length, checksum, synced) + payload
         if is_gathered:
-            # Before ``end`` covers it: a sync that sees the end finds the record.
+            # Buffer it before advancing ``end``, so that a sync that sees the new end also finds the record.
             self._gathered.append(record)
         else:
             self._write_gathered()
@@ -106,14 +106,17 @@ class TranslogWriter:
                 self._file.write(record)
             except OSError as error:
                 if is_disk_full(error):
-                    # What came through of it is no record. The next one begins where this one did.
+                    # Remove the partial record, so that the next one starts where this one did.
                     self._take_back()
                 raise
         self.end = end
         return end
 
     def _write_gathered(self) -> None:
-        """Afterwards all records up to the ``end`` that was before the call are in the file. Any thread. Raises SyncFailed."""
+        """Write the buffered records, so that the file has everything up to the current ``end``.
+
+        Thread-safe. Raises SyncFailed.
+        """
         gathered = self._gathered
         if not gathered:
             return
@@ -124,29 +127,32 @@ class TranslogWriter:
             try:
                 self._file.write(gathered[0] if count == 1 else b"".join(gathered[:count]))
             except OSError as error:
-                # They have places, and rows in the buffer. That there is no space, where it was given, is as final as the rest.
+                # These records already have positions and buffered rows, so even a full disk (in preallocated space) is
+                # a final error.
                 raise SyncFailed(error.errno, error.strerror) from error
             del gathered[:count]
 
     def _take_back(self) -> None:
-        """What came through of a record is none. The next one begins where it did; what is reserved goes, too."""
+        """Truncate the file to the last complete record, which also releases the preallocated space."""
         try:
             self._file.truncate(self.end)
         except OSError as error:
-            raise OSError(errno.EIO, f"half a record cannot be taken back: {error}") from error
+            raise OSError(errno.EIO, f"could not truncate a partial translog record: {error}") from error
         self._reserved = self.end
         self._given = 0
 
     def _reserve(self, needed: int) -> None:
-        """As much again as the log has, so that small logs stay small and big ones reserve seldom."""
-        # What is not in the file yet must not be cut off by a reservation that fails.
+        """Preallocate about twice the needed size, within limits, so that small logs stay small and large ones rarely
+        preallocate.
+        """
+        # Write buffered records first, because a failed preallocation truncates the file.
         self._write_gathered()
         more = min(max(needed, limits.TRANSLOG_RESERVE_BYTES_MIN), limits.TRANSLOG_RESERVE_BYTES_MAX)
         self._reserved = needed + more
         self._given = self._reserved if self._file.reserve(self._reserved) else 0
 
     def seal(self) -> None:
-        """Give back what is reserved and make all durable; nothing is appended after it."""
+        """Release the preallocated space and sync the file. Nothing may be appended afterwards."""
         self._write_gathered()
         if self._reserved > self.end:
             self._file.truncate(self.end)
@@ -156,7 +162,10 @@ class TranslogWriter:
         self.sync()
 
     def sync(self) -> int:
-        """Make durable what was appended before the call; returns the offset that is. Raises OSError: the log is dead."""
+        """Make everything appended before the call durable, and return that offset.
+
+        After an OSError the log is unusable.
+        """
         end = self.end
         if end > self.synced:
             self._write_gathered()
@@ -171,9 +180,9 @@ class TranslogWriter:
 def create_translog(
     files: FileSystem, directory: Path, *, generation: int, file_id: bytes, first: bytes | None = None
 ) -> TranslogWriter:
-    """Start a generation, empty or with one record, durable before any other record can be.
+    """Create and sync a translog file, optionally with a first record, and return its writer.
 
-    On a full disk it leaves nothing behind.
+    If the disk is full, no file is left behind.
     """
     assert len(file_id) == 16
     header = _FILE_HEADER.pack(_FILE_MAGIC, FORMAT, generation, file_id)
@@ -192,11 +201,12 @@ def create_translog(
 
 
 def created_bytes(first: bytes | None) -> int:
-    """The size of a file that was created with this record, before anything is appended."""
+    """Return the size of a newly created translog file with the given first record, if any."""
     return HEADER_BYTES + (0 if first is None else _RECORD.size + len(first))
 
 
 def _beginning(header: bytes, file_id: bytes, first: bytes | None) -> bytes:
+    """Return the initial bytes of a translog file: the header, its checksum and the optional first record."""
     beginning = header + _CHECKSUM.pack(google_crc32c.value(header))
     if first is None:
         return beginning
@@ -205,9 +215,11 @@ def _beginning(header: bytes, file_id: bytes, first: bytes | None) -> bytes:
 
 
 class TranslogReader:
-    """A generation read from its start. Iterate for the payloads; then ``end`` is the offset after the last good record.
+    """Iterates over the record payloads of one translog file. Afterwards, ``end`` is the offset after the last valid
+    record.
 
-    ``is_blank`` is True if not even the header is there: a crash right after the file was made; it holds nothing.
+    ``is_blank`` is True if even the header is missing, after a crash just after the file was created. Such a file has
+    no records.
     """
 
     def __init__(self, data: memoryview, *, path: str, generation: int) -> None:
@@ -215,7 +227,7 @@ class TranslogReader:
         self._path = path
         self.is_blank = False
         self.end = 0
-        #: An offset up to which records say that the file is durable (after the iteration); 0: none says so.
+        #: After iteration, the highest offset that any record reports as durable, or 0.
         self.known_durable = 0
         self.file_id = b""
         self._read_header(generation)
@@ -224,14 +236,14 @@ class TranslogReader:
         header = bytes(self._data[:HEADER_BYTES])
         checksum = google_crc32c.value(header[: _FILE_HEADER.size])
         if len(header) < HEADER_BYTES or _CHECKSUM.unpack_from(header, _FILE_HEADER.size)[0] != checksum:
-            # The header is durable before any record is written, so a file with a bad one and more is damaged.
+            # The header is synced before any record is written, so a bad header followed by more data means corruption.
             if len(self._data) > HEADER_BYTES:
                 raise ShardFailed(f"{self._path} is damaged: its header's checksum does not match")
             self.is_blank = True
             return
         magic, format_number, found, self.file_id = _FILE_HEADER.unpack_from(header)
         if magic == _FILE_MAGIC and found != generation and len(self._data) == HEADER_BYTES:
-            # As blank: the space of an older translog, whose bytes a crash brought back instead of the header's.
+            # Treat as blank: after a crash, the new file's block shows the bytes of an older translog.
             self.is_blank = True
             return
         if magic != _FILE_MAGIC or found != generation:
@@ -243,21 +255,24 @@ class TranslogReader:
 
     @property
     def has_tail(self) -> bool:
-        """Whether bytes follow the last good record (after the iteration)."""
+        """Return True if any bytes follow the last valid record. Call after iterating."""
         return self.end < len(self._data)
 
     @property
     def is_torn(self) -> bool:
-        """Whether something else than reserved space follows the last good record (after the iteration)."""
+        """Return True if non-zero bytes, rather than preallocated space, follow the last valid record.
+
+        Call after iterating.
+        """
         tail = np.frombuffer(self._data[self.end :], dtype=np.uint8)
         return bool(len(tail) and tail.max())
 
     def good_bytes(self) -> bytes:
-        """The file up to the last good record (after the iteration)."""
+        """Return the file's contents up to the end of the last valid record. Call after iterating."""
         return bytes(self._data[: self.end])
 
     def __iter__(self) -> Iterator[bytes | memoryview]:
-        """The payloads in order; raises ShardFailed at a bad record that had been durable."""
+        """Yield the payloads in order. Raise ShardFailed at a corrupt record that had been durable."""
         if self.is_blank:
             return
         while self.end < len(self._data):
@@ -272,7 +287,9 @@ class TranslogReader:
             self.end += _RECORD.size + len(payload)
 
     def _record_at(self, offset: int) -> tuple[bytes | memoryview, int] | None:
-        """Payload and ``synced`` of the record there, or None if there is no good one."""
+        """Return the payload and ``synced`` offset of the record at ``offset``, or None if there is no valid record
+        there.
+        """
         data, start = self._data, offset + _RECORD.size
         if start > len(data):
             return None
@@ -280,7 +297,8 @@ class TranslogReader:
         if magic != _RECORD_MAGIC or length > limits.TRANSLOG_RECORD_BYTES_MAX or start + length > len(data):
             return None
         head = _SEED.pack(offset, length, synced)
-        # The library takes no memoryview; a copy is cheaper than a buffer object for all but big records.
+        # google_crc32c does not accept a memoryview. Except for large records, copying is cheaper than creating a
+        # buffer object.
         if length < _COPIED_BYTES_MAX:
             copied = bytes(data[start : start + length])
             return (copied, synced) if google_crc32c.extend(self._seed, head + copied) == checksum else None
@@ -289,7 +307,7 @@ class TranslogReader:
         return (payload, synced) if found == checksum else None
 
     def _refuse_damage(self) -> None:
-        """Raise if a good record behind the bad one at ``end`` says that the bad one had been durable."""
+        """Raise ShardFailed if a later valid record proves that the bad record at ``end`` had been durable."""
         tail = bytes(self._data[self.end :])
         at = tail.find(_RECORD_MAGIC_BYTES, 1)
         while at >= 0:

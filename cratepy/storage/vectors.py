@@ -1,7 +1,9 @@
-"""The nearest vectors of a shard: by an index where a segment has one, else by comparing all.
+"""Finds the nearest neighbours of a vector in a shard, using a segment's index if it has one and an exact search
+otherwise.
 
-The index is usearch's HNSW graph (Malkov and Yashunin, 2016) with the segment's row numbers as keys. It is a file of its segment, so it is checked,
-copied and restored as the others are. Building it takes far longer than writing rows, so only merges in the background and OPTIMIZE do that.
+The index is usearch's HNSW graph (Malkov and Yashunin, 2016), keyed by the segment's row numbers. It is a segment file,
+so it is verified, copied and restored like the others. Building it takes far longer than writing the rows, so only
+background merges and OPTIMIZE do so.
 """
 
 from __future__ import annotations
@@ -23,36 +25,40 @@ from cratepy.storage.segment import VECTORS_PREFIX, Segment, segment_name
 from cratepy.storage.segment_writing import write_whole
 from cratepy.storage.stored import SegmentDamaged
 
-#: How many candidates a search keeps while it walks the graph: more find more, and take longer.
+#: The number of candidates that a search keeps while walking the graph. More improve recall but take longer.
 _CANDIDATES: Final = 128
-#: The same while a vector is added. Twice as many make building twice as slow, and searches hardly better.
+#: The number of candidates while adding a vector. Doubling it doubles the build time and barely improves searches.
 _BUILD_CANDIDATES: Final = 64
-#: A candidate of the graph costs as much as comparing so many vectors in a row.
+#: One graph candidate costs as much as this many sequential vector comparisons.
 _CANDIDATE_COST: Final = 32
-#: Vectors added between two looks at whether the shard is closed.
+#: The number of vectors added between checks for whether the shard is closing.
 _ADDED_AT_ONCE: Final = 512
 
 
 class Neighbour(NamedTuple):
     squared_distance: float
-    #: The number of its block among those searched, and its place there.
+    #: The index of the row's block among those searched, and its position in that block.
     block: int
     place: int
 
 
 def indexed_sources(layout: Layout) -> list[str]:
+    """Return the sources of the table's vector columns that are not declared INDEX OFF."""
     columns = layout.definition.columns
     return [f"c{column.oid}" for column in columns if column.type.kind == "float_vector" and column.index != "off"]
 
 
 def missing_indexes(segment: Segment, layout: Layout) -> list[str]:
-    """The columns of which the segment should have an index, and has none."""
+    """Return the sources of the vector columns that should have an index in this segment but do not."""
     wanted = indexed_sources(layout) if segment.rows >= limits.VECTOR_INDEX_ROWS_MIN else ()
     return [source for source in wanted if segment.blocks[0].has(source) and source not in segment.vector_files]
 
 
 def add_vector_indexes(core: ShardCore, segment: Segment, check: Callable[[], None]) -> None:
-    """To a segment that nobody has seen yet."""
+    """Build and write the missing vector indexes of an unpublished segment.
+
+    ``check`` is called regularly and may raise to abort.
+    """
     path = core.directory / segment_name(segment.number)
     for source in missing_indexes(segment, core.layout):
         length = core.layout.type_of(source).length or 1
@@ -77,7 +83,10 @@ def nearest(
     *,
     uses_index: bool,
 ) -> list[Neighbour]:
-    """The nearest first. ``allowed`` has for each block whether a row counts; None: all do."""
+    """Return the ``count`` rows nearest to ``target``, nearest first.
+
+    ``allowed`` has a row mask for each block, or None to allow all rows.
+    """
     found: list[Neighbour] = []
     for segment, group in itertools.groupby(range(len(blocks)), lambda number: blocks[number].live.segment):
         own = {number: (blocks[number], allowed[number]) for number in group}
@@ -91,6 +100,7 @@ def nearest(
 def _compared(
     number: int, block: LiveBlock, allowed: np.ndarray | None, source: str, target: np.ndarray, count: int
 ) -> list[Neighbour]:
+    """Return the ``count`` nearest allowed rows of one block by exact search."""
     from usearch.index import MetricKind, search
 
     def make(column: pa.Array) -> tuple[tuple[np.ndarray, np.ndarray], int]:
@@ -110,7 +120,10 @@ def _compared(
 def _by_index(
     blocks: dict[int, tuple[LiveBlock, np.ndarray | None]], source: str, target: np.ndarray, count: int
 ) -> list[Neighbour]:
-    """The index knows neither filters nor dead rows, so it is asked for more. Too few are given if that did not do, or would not pay."""
+    """Search one segment's vector index, requesting extra candidates because it knows neither filters nor deletes.
+
+    Returns fewer than ``count`` rows if too few candidates qualify or the index would not pay off.
+    """
     some, _ = next(iter(blocks.values()))
     segment = some.live.segment
     counting = sum(
@@ -133,6 +146,7 @@ def _by_index(
 
 
 def _opened(block: LiveBlock, source: str, length: int) -> Any:
+    """Return the segment's vector index for a column, verifying and opening it on first use."""
     segment = block.live.segment
     if source not in segment.vector_indexes:
         file, data = segment.vector_files[source]
@@ -152,7 +166,7 @@ def _empty_index(length: int) -> Any:
 
 
 def _matrix(column: pa.Array, length: int) -> tuple[np.ndarray, np.ndarray]:
-    """The places of the vectors that have a distance, and these vectors."""
+    """Return the positions of the non-NULL vectors with finite components, and those vectors as a matrix."""
     places = np.flatnonzero(column.is_valid().to_numpy(zero_copy_only=False))
     matrix = column.flatten().to_numpy(zero_copy_only=False).reshape(-1, length)
     is_finite = np.isfinite(matrix).all(axis=1)

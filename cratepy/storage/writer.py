@@ -1,9 +1,8 @@
-"""Writes to a shard copy: decide, log, buffer. The latency of an insert is made here.
+"""Applies writes to a shard copy: checks each row, appends it to the translog and adds it to the write buffer.
 
-In: write batches, or the operations of the translog at opening. Out: rows in the log's cache and in the write buffer,
-found by ``get``; the position that makes the answer durable. Nothing is buffered that was not logged: a full disk
-refuses the batch as if it had never come. And nothing is logged that a segment could not give back: a text that is not
-UTF-8 would stop every refresh, and every opening of the shard after it.
+This path determines the latency of an insert. Nothing is buffered unless it was logged, so a full disk refuses a batch
+without side effects. Nothing is logged that a segment could not store: invalid UTF-8 would block every refresh and
+every later opening of the shard.
 """
 
 from __future__ import annotations
@@ -32,24 +31,24 @@ from cratepy.storage.plain_rows import PlainRow
 from cratepy.storage.records import RecordHeader
 from cratepy.storage.stored import SegmentDamaged
 
-#: A batch whose rows are bigger is written in two, so that a record stays below its limit.
+#: A larger batch is split in two, so that each translog record stays below its size limit.
 _SPLIT_BYTES: Final = limits.TRANSLOG_RECORD_BYTES_MAX // 2
-#: Ids of so many rows are handled together, as an Arrow array; below, one by one is faster. New ids are found to be new
-#: in 0.3 µs each, so for inserts it takes more of them to be worth the millisecond that all of numpy's calls take.
+#: From this many rows on, ids are handled as one Arrow array; below it, one by one is faster. Inserts need more rows to
+#: repay numpy's millisecond of overhead, because checking a new id takes only 0.3 µs.
 _ARRAY_IDS_MIN: Final = 128
 _ARRAY_INSERTS_MIN: Final = 640
-#: From so many on it is asked for all ids together whether they are new: 0.3 µs an id, instead of 0.7 and 0.5 a segment.
+#: From this many ids on, they are checked for being new in bulk: 0.3 µs per id instead of 0.7 plus 0.5 per segment.
 _TOGETHER_IDS_MIN: Final = 24
 
 
 class ShardWriter:
-    """See the module. ``write`` is safe on all threads."""
+    """Writes new and replayed operations to one shard copy. ``write`` is thread-safe."""
 
     def __init__(self, core: ShardCore) -> None:
         self._core = core
 
     def write(self, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult:
-        """Decide, log and buffer a batch. Raises ShardFailed, StaleRouting, DiskFull, NotUtf8."""
+        """Check, log and buffer a batch. Raises ShardFailed, StaleRouting, DiskFull and NotUtf8."""
         if isinstance(batch.rows, pa.RecordBatch):
             _check_texts(batch.rows)
         try:
@@ -79,7 +78,7 @@ class ShardWriter:
         if len(batch.ids) >= (_ARRAY_INSERTS_MIN if batch.kind == "insert" else _ARRAY_IDS_MIN):
             ids = IdArray.of(batch.ids)
             batch = replace(batch, ids=ids)
-            # Worked out before anybody has to wait for it.
+            # Compute the hashes before taking the write lock.
             assert len(ids.hashes) == len(ids)
         elif isinstance(batch.ids, IdArray):
             hashes = batch.ids.known_hashes
@@ -113,10 +112,10 @@ class ShardWriter:
     def write_row(
         self, id: str, row: PlainRow, *, primary_term: int, is_awaited: bool, operation: str = ""
     ) -> tuple[int, int] | None:
-        """Log and buffer a row that is the first of its id; returns its position and sequence number.
+        """Log and buffer one row with a new id, and return its (translog position, seq_no).
 
-        None: the id exists, or the operation was done before, and nothing was done. What :meth:`write` does with it, in a third of
-        the time. Raises as that does.
+        Returns None, having done nothing, if the id exists or the request was already applied. Takes a third of the
+        time of :meth:`write` and raises the same errors.
         """
         try:
             written = self._write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
@@ -134,7 +133,11 @@ class ShardWriter:
         operation: str,
         expected: tuple[int, int] | None = None,
     ) -> tuple[int, int, int] | None:
-        """:meth:`write_row`; or the row takes the place of the one that is ``expected`` there. Gives its version, too."""
+        """Insert one new row, or replace the row that has the ``expected`` (seq_no, primary_term).
+
+        Return its (translog position, seq_no, version), or None, having done nothing, if the condition fails or the
+        request is a retry.
+        """
         core = self._core
         with core.write_lock:
             core.raise_if_unusable()
@@ -179,6 +182,10 @@ class ShardWriter:
             return core.log.position, seq_no, version
 
     def _begin_term(self, primary_term: int) -> None:
+        """Adopt a write's primary term.
+
+        Raise StaleRouting if it is outdated, or the copy is not the primary, sealed or being handed over.
+        """
         core = self._core
         if primary_term < core.primary_term or not core.is_leading:
             raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
@@ -193,7 +200,10 @@ class ShardWriter:
             core.note_term(core.max_seq_no + 1, primary_term)
 
     def _unlogged(self, error: OSError) -> CrateError:
-        """What to raise for an operation that the log did not take."""
+        """Return the error to raise for a failed translog append.
+
+        Unless the disk is merely full, this also fails the copy.
+        """
         core = self._core
         if is_disk_full(error):
             return core.refused_write(error)
@@ -201,6 +211,7 @@ class ShardWriter:
         return ShardFailed(str(core.failure))
 
     def _decide(self, batch: WriteBatch, first_seq_no: int, hashes: np.ndarray | None = None) -> Decision:
+        """Look up the batch's ids and decide which rows to accept, with which versions."""
         ids, state = batch.ids, self._core.state
         if isinstance(ids, IdArray):
             return self._decide_many(batch, ids, first_seq_no)
@@ -224,13 +235,16 @@ class ShardWriter:
         return decide(batch, {row_id: place for row_id, place in known if place is not None}, first_seq_no)
 
     def _accept(self, batch: WriteBatch, decision: Decision, first_seq_no: int, *, is_awaited: bool) -> int:
-        """Append the accepted rows to translog and buffer; returns the position that makes the answer true."""
+        """Append the accepted rows to the translog and the buffer.
+
+        Return the position that must be durable before replying.
+        """
         core = self._core
         ids, rows = batch.ids, batch.rows
         versions: Sequence[int] | int = 1 if decision.is_all_new else decision.versions
         if decision.accepted is not None:
             if not decision.accepted:
-                # A refusal may rest on a row that is not durable yet, so its answer waits for that, too.
+                # A refusal may depend on a row that is not durable yet, so the reply waits for that too.
                 return core.log.position
             if isinstance(ids, IdArray):
                 ids = ids.take(np.array(decision.accepted))
@@ -240,7 +254,7 @@ class ShardWriter:
             assert not isinstance(rows, PlainRow), "a single row is accepted or refused as a whole"
             rows = None if rows is None else rows.take(pa.array(decision.accepted, pa.int32()))
         if not isinstance(versions, int) and not batch.is_mirrored and versions.count(1) == len(versions):
-            versions = 1  # A replay looks none of them up. A mirror may write a first version over itself.
+            versions = 1  # Lets replay skip the lookups. Not for a mirror, which may overwrite a row with version 1.
         term = batch.primary_term
         try:
             size = core.log.append(
@@ -279,7 +293,10 @@ class ShardWriter:
         *,
         is_looked_up: bool = True,
     ) -> None:
-        """Do what was decided and logged to the buffer; ``ids``, ``rows`` and ``versions`` are the accepted ones."""
+        """Apply a logged decision to the write buffer.
+
+        ``ids``, ``rows`` and ``versions`` cover only the accepted rows.
+        """
         active = self._core.state.active
         first_row = active.row_count
         if rows is None:
@@ -298,13 +315,14 @@ class ShardWriter:
                 payload_bytes=payload_bytes,
                 is_looked_up=is_looked_up,
             )
-        # Whoever looks at an older row and sees it dead must find the newer one.
+        # Mark old rows dead last, so that a reader that sees one dead can find its replacement.
         active.dead.update(first_row + ordinal for ordinal in decision.replaced_in_batch)
         for holder, numbers in decision.replaced:
             _mark_dead(active, holder, numbers)
         self._core.max_seq_no = first_seq_no + len(ids) - 1
 
     def _write_in_two(self, batch: WriteBatch) -> WriteResult:
+        """Write an oversized batch as two halves and combine the results."""
         assert isinstance(batch.rows, pa.RecordBatch)
         middle = len(batch.ids) // 2
         if middle == 0:
@@ -332,7 +350,7 @@ class ShardWriter:
     # --- replay ------------------------------------------------------------------------------------------------------
 
     def log_again(self, operation: LoggedOperation) -> None:
-        """Log an operation that another copy has decided. Raises ShardFailed, DiskFull."""
+        """Append an operation from the primary to the translog. Raises ShardFailed and DiskFull."""
         core = self._core
         try:
             core.log.append_again(operation, is_awaited=core.layout.is_synchronous)
@@ -342,7 +360,10 @@ class ShardWriter:
     def write_again(
         self, header: RecordHeader, ids: Sequence[str], rows: pa.RecordBatch | PlainRow | None, payload_bytes: int
     ) -> None:
-        """Do an operation of the translog. It was decided once, so each row simply replaces what its id has."""
+        """Apply an already logged operation to the write buffer, on replay or on a replica.
+
+        Each row replaces any row with its id.
+        """
         core = self._core
         if header.first_seq_no <= core.max_seq_no:
             raise ShardFailed(f"{core.directory}: the translog repeats sequence number {header.first_seq_no}")
@@ -351,10 +372,10 @@ class ShardWriter:
         if len(ids) >= _ARRAY_IDS_MIN:
             ids = IdArray.of(ids)
         if header.versions == 1 and rows is not None:
-            # First versions only: no id existed and none repeats, so there is nothing to look up.
+            # All versions are 1, so the ids are new and distinct and need no lookup.
             decision = decide_all_new(len(ids))
             if isinstance(ids, IdArray):
-                # Here, beside the thread that makes segments, which needs them.
+                # Compute the hashes here, in parallel with the thread that builds segments and needs them.
                 ids.hashes  # noqa: B018
         else:
             self.complete()
@@ -376,7 +397,7 @@ class ShardWriter:
         self._apply(decision, ids, rows, header.first_seq_no, term, versions, payload_bytes, is_looked_up=False)
 
     def complete(self) -> None:
-        """Make every row that was written again known by its id: before one is looked up, and when the replay is over."""
+        """Index the replayed rows by id. Call before any lookup and at the end of a replay."""
         state = self._core.state
         state.active.complete()
         if state.frozen is not None:
@@ -384,7 +405,7 @@ class ShardWriter:
 
 
 def _mark_dead(active: WriteBuffer, holder: Holder, rows: Sequence[int]) -> None:
-    """Newer rows are in ``active``; what the holder has is dead, for searches from the next refresh on."""
+    """Record in the active buffer that rows of ``holder`` are deleted. Searches see this after the next refresh."""
     if holder is active:
         active.dead.update(rows)
     elif isinstance(holder, LiveSegment):
@@ -394,7 +415,10 @@ def _mark_dead(active: WriteBuffer, holder: Holder, rows: Sequence[int]) -> None
 
 
 def _check_texts(rows: pa.RecordBatch) -> None:
-    """Whoever made the rows has told the client which of them are bad; here is only what nobody has noticed."""
+    """Raise NotUtf8 if any string in the batch is invalid.
+
+    This is a last check; callers report bad rows to the client earlier.
+    """
     for name, array in zip(rows.schema.names, rows.columns, strict=True):
         if not is_utf8(array):
             row, why = next(iter(bad_texts(array).items()))
@@ -402,6 +426,6 @@ def _check_texts(rows: pa.RecordBatch) -> None:
 
 
 def _half_a_character(error: UnicodeEncodeError) -> NotUtf8:
-    """What to raise for a text with half of a surrogate pair: no bytes stand for it, so it cannot be logged."""
+    """Return the error for a string with a lone surrogate, which has no UTF-8 encoding and so cannot be logged."""
     shown = error.object[error.start]
     return NotUtf8(f"Character {error.start + 1} of a text (U+{ord(shown):04X}) is half of a surrogate pair")

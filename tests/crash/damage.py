@@ -1,11 +1,11 @@
-"""Damaged files: one byte, one block, one length at a time; what a shard then says.
+"""Corrupts a small shard's files in one byte, block or length at a time, and checks how the shard responds.
 
-In: a small shard with everything in it (two codecs, objects, dead rows, text indexes, a log), as bytes by file name, and its
-ledger. Out: per damage one of three verdicts: *refused* (ShardFailed that names the file), *right* (every answer is as if
-nothing had happened), or wrong. Real files on a RAM disk and in processes of their own, for a library may crash on bytes.
+The shard contains every feature (two codecs, objects, deletes, text indexes, a translog). Each corruption must be
+either *refused* (ShardFailed naming the file) or harmless (*right*: all answers are unchanged). The files are real, on
+a RAM disk, and are read in separate processes because a library may crash on bad bytes.
 
-The newest translog alone may come back shorter, if its end is cut off or zeroed: that is what a torn tail looks like,
-and what was acknowledged behind it cannot be told from what was not. A changed byte in it is always noticed after a
+Only the newest translog may come back *shorter*, if its end is truncated or zeroed. That looks like a torn tail, so
+acknowledged records cannot be distinguished from unacknowledged ones. A changed byte in it is always detected after a
 clean stop.
 """
 
@@ -30,7 +30,9 @@ Verdict = Literal["refused", "right", "shorter"]
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """What is done to a file: ``flip`` xors a byte, ``cut`` keeps so many bytes, ``zero`` wipes a block, ``remove``."""
+    """One corruption of a file: ``flip`` XORs a byte, ``cut`` truncates, ``zero`` wipes a block, ``longer`` appends,
+    ``remove`` deletes.
+    """
 
     file: str
     kind: Literal["flip", "cut", "zero", "remove", "longer"]
@@ -56,10 +58,10 @@ class Damage:
 
 @dataclass(frozen=True, slots=True)
 class Specimen:
-    """A shard at rest. ``count`` operations are in it, of which ``flushed`` are in segments."""
+    """The files of a closed shard and its ledger. ``flushed`` of the ledger's operations are in segments."""
 
     setup: Setup
-    #: Path below the shard's root → bytes.
+    #: The file contents, by path relative to the shard's root.
     files: dict[str, bytes]
     ledger: Ledger
     flushed: int
@@ -70,7 +72,10 @@ class Specimen:
         return max(logs, key=lambda name: int(name.rpartition("-")[2]))
 
     def damages(self, *, seed: int, every: int = 1) -> Iterator[Damage]:
-        """Of each file: each byte flipped, each block wiped, lengths, its absence; ``every`` takes one of so many."""
+        """Yield corruptions of each file: every byte flipped, every block wiped, various lengths, and removal.
+
+        Yields one in ``every``.
+        """
         chance = random.Random(seed)
         everything: list[Damage] = []
         for file, content in sorted(self.files.items()):
@@ -86,7 +91,7 @@ class Specimen:
 
 
 def make_specimen(root: Path) -> Specimen:
-    """Write a shard of about everything a shard can hold, small, and stop it cleanly."""
+    """Write a small shard that uses nearly every storage feature, and close it cleanly."""
     setup = Setup(has_object=True, has_text_index=True)
     ledger = Ledger()
     session = Session(setup, RealFileSystem(), ledger, FakeClock(seed=1), root=root)
@@ -114,7 +119,10 @@ def make_specimen(root: Path) -> Specimen:
 
 
 def examine(specimen: Specimen, damage: Damage | None, root: Path) -> Verdict:
-    """Lay the shard out with the damage, ask it everything. Raises AssertionError, or whatever the shard should not."""
+    """Write the shard's files with the corruption, run all checks and return the verdict.
+
+    Raises if the shard misbehaves.
+    """
     shutil.rmtree(root, ignore_errors=True)
     for name, content in specimen.files.items():
         path = root / name
@@ -135,6 +143,6 @@ def examine(specimen: Specimen, damage: Damage | None, root: Path) -> Verdict:
         assert named in failed.message, f"the reason does not name {named}: {failed.message}"
         return "refused"
     finally:
-        # Text indexes have threads and files of their own.
+        # Text indexes hold their own threads and files.
         session.store.close()
     return "right" if known.count == specimen.ledger.count else "shorter"

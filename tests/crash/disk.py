@@ -1,17 +1,15 @@
-"""A disk that can lose power at every call and fail at every call: what the shard's FileSystem seam stands on here.
+"""Simulates a disk that can lose power or fail at any call of the FileSystem interface.
 
-In: the calls of storage. Out: their effects as programs see them, and :meth:`Image.settled`: what may be left of them
-after a power cut. The model is the weakest disk the design speaks of:
+:meth:`Image.settled` computes what may remain after a power cut. The model is the weakest disk that the design allows:
+- A file's bytes are durable once ``sync`` has returned. Each 512-byte sector written, truncated or preallocated since
+  then may be in *any* state it has had since, regardless of write order. The size is any size the file has had since.
+- A sector within the file's size that was never written holds zeros or data from a removed file.
+- A name is durable after ``sync_directory`` of its directory. Of the later changes, a prefix or any subset survives. A
+  rename is one change.
+- A failed ``sync`` leaves the pages clean but unwritten, so a later ``sync`` succeeds and proves nothing ("fsyncgate").
 
-- A file's bytes are durable when ``sync`` returned. Of what was written, cut off or reserved since, each 512-byte sector
-  is as it was at *any* moment since, whatever the order of the writes; the size is one the file had since.
-- A sector that belongs to the file by its size but was never written holds zeros or what some removed file left there.
-- A name is durable after ``sync_directory`` of its directory. Of the changes since, a prefix or any subset survives;
-  a rename is one change.
-- A failed ``sync`` leaves the pages clean and unwritten: a later ``sync`` succeeds and proves nothing ("fsyncgate").
-
-Everything is immutable below the dictionaries, so an image of the disk before each call costs a few microseconds, and a
-workload that ran once can be cut at each of its calls in as many ways as wanted.
+All values inside the dictionaries are immutable. An image of the disk therefore costs only a few microseconds, and a
+workload that ran once can be cut at each of its calls in any number of ways.
 """
 
 from __future__ import annotations
@@ -27,37 +25,37 @@ import pyarrow as pa
 from cratepy.storage.filesystem import SyncFailed
 
 SECTOR: Final = 512
-#: As an inode number: the name is a directory.
+#: The inode number that marks a directory.
 DIRECTORY: Final = -1
-#: Removed contents that are remembered, to come back in sectors that were never written.
+#: The number of removed file contents that are kept, to reappear in unwritten sectors.
 _STALE_MAX: Final = 12
 
-#: Ways to lose power that every crash point gets; higher numbers are drawn by chance.
+#: The power-cut variants tried at every crash point. Higher numbers select random variants.
 ALL_LOST, ALL_KEPT, NAMES_KEPT, FILES_KEPT = range(4)
 FIRST_DRAWN: Final = 4
-#: No power cut: the process dies, the system goes on with its cache.
+#: The variant in which only the process dies and the page cache survives.
 KILLED: Final = 99
 
 
 class Change(NamedTuple):
-    """An unsynced change of a file: bytes written at an offset, or (None) a new size."""
+    """An unsynced change of a file: bytes written at an offset, or a new size if ``data`` is None."""
 
     offset: int
     data: bytes | None
 
 
 class Content(NamedTuple):
-    """A file: as programs see it, as it is durable, and what happened since."""
+    """A file's cached contents, its durable contents, and the changes since the last sync."""
 
     cache: bytes
     durable: bytes
     pending: tuple[Change, ...]
-    #: A sync failed: what programs see will never be durable.
+    #: True after a failed sync: the cached contents will never become durable.
     is_diverged: bool = False
 
 
 class Rename(NamedTuple):
-    """A change of names that happens as a whole: path → inode, or None where the name goes away."""
+    """An atomic change of names, each mapping a path to an inode, or to None if the name is removed."""
 
     directories: tuple[str, ...]
     names: tuple[tuple[str, int | None], ...]
@@ -79,7 +77,7 @@ def _applied(content: bytes, change: Change) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """A disk at one moment; never changed."""
+    """An immutable snapshot of the disk."""
 
     names: dict[str, int]
     durable_names: dict[str, int]
@@ -90,11 +88,14 @@ class Image:
 
     @property
     def is_settled(self) -> bool:
-        """Whether a power cut would lose nothing."""
+        """Return True if a power cut would lose nothing."""
         return not self.changes and not any(content.pending for content in self.contents.values())
 
     def settled(self, variant: int, chance: random.Random) -> Image:
-        """The disk as the next start finds it after a power cut; the same variant and chance give the same disk."""
+        """Return the disk as it is after a power cut.
+
+        The result is determined by the variant and the random generator.
+        """
         if variant == KILLED:
             return self
         names = dict(self.durable_names)
@@ -110,7 +111,7 @@ class Image:
         return Image(names, names, (), contents, self.stale, self.next_inode)
 
     def fingerprint(self) -> int:
-        """Equal for equal disks of one process; only for a settled image."""
+        """Return a hash of the disk's contents, valid within one process and only for an image after a power cut."""
         return hash(tuple((path, inode >= 0 and self.contents[inode].cache) for path, inode in self.names.items()))
 
     def _surviving(self, variant: int, chance: random.Random) -> Iterator[Rename]:
@@ -120,7 +121,7 @@ class Image:
             return
         policies: dict[str, int] = {}
         for change in self.changes:
-            # A number of changes that survive in order, or -1: each on its own.
+            # The number of changes that survive in order, or -1 if each survives independently.
             directory = change.directories[-1]
             if directory not in policies:
                 policies[directory] = chance.choice((-1, chance.randrange(len(self.changes) + 1), len(self.changes)))
@@ -142,7 +143,7 @@ class Image:
             return versions[-1]
         policy = chance.randrange(8)
         if policy < 2:
-            # The file as it was at one moment since: an orderly disk.
+            # A disk that preserves write order: the file as it was at some moment since the sync.
             return versions[chance.randrange(len(versions))]
         size = len(versions[-1]) if policy != 5 else len(chance.choice(versions))
         sectors = (size + SECTOR - 1) // SECTOR
@@ -152,16 +153,16 @@ class Image:
             lost = chance.choice(touched)
             picks = {sector: (0 if sector == lost else -1) for sector in touched}
         elif policy == 3 and touched:
-            # Nothing but one sector.
+            # Only one sector.
             kept = chance.choice(touched)
             picks = {sector: (-1 if sector == kept else 0) for sector in touched}
         elif policy >= 6 and touched:
-            # All up to a sector; behind it, what the space held before it was the file's.
+            # Everything up to some sector, followed by the previous contents of that space.
             end = chance.choice(touched)
             picks = {sector: (-1 if sector < end else 0) for sector in touched}
         else:
             picks = {sector: chance.randrange(len(versions)) for sector in touched}
-        # The worst that may come back is what a file of the same kind held there.
+        # The worst case is stale data from a file of the same kind.
         alike = [old for old in self.stale if old[:8] == content.cache[:8]] or self.stale
         filler = chance.choice(alike) if alike and (policy >= 6 or chance.random() < 0.5) else b""
         parts = []
@@ -176,7 +177,7 @@ class Image:
 
 
 def _touched(pending: tuple[Change, ...], sectors: int, durable_size: int) -> list[int]:
-    """Sectors that some pending change wrote, ascending."""
+    """Return the sectors that pending changes touch, in ascending order."""
     found: set[int] = set()
     for offset, data in pending:
         if data is None:
@@ -195,7 +196,7 @@ def _apply(names: dict[str, int], change: Rename) -> None:
         if inode is not None:
             names[path] = inode
         elif names.pop(path, None) == DIRECTORY:
-            # What was in it is gone with it, whatever comes to be under the same path.
+            # The directory's contents disappear with it, even if the path is reused later.
             for inner in [name for name in names if name.startswith(f"{path}/")]:
                 del names[inner]
 
@@ -205,27 +206,29 @@ def _is_reachable(names: dict[str, int], path: str) -> bool:
     return above == "/" or (above in names and _is_reachable(names, above))
 
 
-#: Called before each call with its name and path; may raise OSError to make it fail.
+#: Called before each disk call with its name and path. It may raise OSError to make the call fail.
 Watcher = Callable[[str, str], None]
 
 
 @dataclass(slots=True)
 class Faults:
-    """Which steps this disk leaves out or swaps: deliberate bugs, for the proof of the proof (``mutants``)."""
+    """Steps that the disk skips or reorders: deliberate bugs that show that the simulation detects them (see
+    ``mutants``).
+    """
 
     skipped_syncs: tuple[str, ...] = ()
-    #: A file whose path contains this is synced only up to the first sector of what was written.
+    #: For a file whose path contains one of these, a sync covers only the first sector written.
     short_syncs: tuple[str, ...] = ()
     skips_directory_syncs: bool = False
     skips_truncate: bool = False
     ignores_sync_errors: bool = False
     ignores_write_errors: bool = False
     rename_is_two_steps: bool = False
-    #: Syncs of segments happen only after the next rename.
+    #: Segment syncs take effect only after the next rename.
     delays_segment_syncs: bool = False
-    #: Older translogs go away when a new manifest is begun.
+    #: Older translogs are removed as soon as a new manifest is started.
     unlinks_translogs_early: bool = False
-    #: Names that ``sync_directory`` forgets.
+    #: Names that ``sync_directory`` does not make durable.
     forgotten_names: tuple[str, ...] = ()
     delayed: list[int] = field(default_factory=list)
 
@@ -234,7 +237,7 @@ class Faults:
 
 
 class SimulatedFile:
-    """An open file; the position is the handle's, as of the seam."""
+    """An open file with its own write position, like ``AppendFile``."""
 
     __slots__ = ("_disk", "_end", "_inode", "_path")
 
@@ -249,7 +252,7 @@ class SimulatedFile:
         try:
             self._disk.watch("write", self._path)
         except OSError:
-            # A full disk takes the beginning: the write comes back short, the rest fails.
+            # A full disk accepts the first half and fails on the rest.
             half = written[: len(written) // 2]
             if half:
                 self._disk.change(self._inode, Change(self._end, half))
@@ -294,11 +297,11 @@ class SimulatedFile:
 
 
 class SimulatedDisk:
-    """The seam. ``watch`` is called before every call; ``images`` of the moment are cheap."""
+    """The simulated FileSystem. ``watch`` runs before every call, and taking an ``image`` is cheap."""
 
     def __init__(self, image: Image | None = None, *, faults: Faults | None = None) -> None:
         if image is None:
-            # The node's directory was there before.
+            # The node's directory already exists.
             image = Image({"/d": DIRECTORY}, {"/d": DIRECTORY}, (), {}, (), 0)
         self.contents = dict(image.contents)
         self._names = dict(image.names)
@@ -386,7 +389,7 @@ class SimulatedDisk:
             raise FileNotFoundError(2, "No such file", str(path))
         return inode
 
-    # --- the seam ----------------------------------------------------------------------------------------------------
+    # --- FileSystem ---
 
     def create(self, path: Path) -> SimulatedFile:
         self.watch("create", str(path))
@@ -467,7 +470,7 @@ class SimulatedDisk:
         return 1 << 60, 1 << 60
 
     def begin_writing(self, path: Path) -> None:
-        """What was not synced survives or not, as before."""
+        """Do nothing: starting write-back guarantees nothing about what survives."""
 
     def rename(self, source: Path, target: Path) -> None:
         self.watch("rename", str(target))
@@ -487,7 +490,10 @@ class SimulatedDisk:
                 self.contents[waiting] = Content(self.contents[waiting].cache, self.contents[waiting].cache, ())
 
     def _rename_directory(self, source: str, target: str) -> None:
-        """One change of two names. What was durable in the directory goes along; what was not is as uncertain as before, under its new path."""
+        """Rename a directory atomically.
+
+        Its durable entries move with it, and its pending changes stay pending under the new path.
+        """
 
         def moved(path: str) -> str:
             return target + path[len(source) :] if path == source or path.startswith(f"{source}/") else path
@@ -521,6 +527,6 @@ class SimulatedDisk:
                 self.unlink(inner)
         self.watch("remove_directory", str(path))
         self._record((str(path), None))
-        # Names that were taken out of it one by one are nobody's any more.
+        # Pending changes inside the removed directory no longer matter.
         inside = f"{path}/"
         self._changes = tuple(c for c in self._changes if not all(name.startswith(inside) for name, _ in c.names))

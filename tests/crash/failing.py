@@ -1,9 +1,9 @@
-"""Calls to the disk that fail instead of being the last: EIO and ENOSPC at any of them, once or for a while.
+"""Injects EIO and ENOSPC errors into disk calls, once or for a while, and checks the shard afterwards.
 
-In: a seed. Out: histories, as in :mod:`tests.crash.histories`: the workload runs with one fault planted; a step may fail
-with an error of ours, and whatever it answers otherwise must be true; then the process or the machine restarts and the
-contents are compared. A shard may go on after an error only if the failed write never happened. Names: ``17:e34.2`` is the
-workload of seed 17 whose 34th call fails in way 2.
+As in :mod:`tests.crash.histories`, a seed determines a workload, which runs here with one injected fault. A step may
+fail with one of our errors, but any answer it gives must be correct. Then the process or machine restarts and the
+contents are compared. A shard may continue after an error only if the failed write had no effect. The name ``17:e34.2``
+means the workload of seed 17 with fault kind 2 at call 34.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from tests.crash.session import Session, Setup, Step, Write, draw_setup, draw_st
 _STEPS: Final = 14
 #: Calls that need space on the disk.
 _TAKING: Final = frozenset({"write", "create", "make_directory", "reserve", "link"})
-#: Way → (error number, how many calls fail from the first on).
+#: The fault kinds, each as (errno, number of consecutive calls that fail).
 _WAYS: Final = ((errno.EIO, 1), (errno.EIO, 1 << 30), (errno.ENOSPC, 1), (errno.ENOSPC, 6), (errno.ENOSPC, 1 << 30))
 
 
 @dataclass(slots=True)
 class Fault:
-    """A watcher that makes calls fail from the ``first`` on."""
+    """A disk watcher that makes ``count`` calls fail after call number ``first``."""
 
     first: int
     error: int
@@ -51,16 +51,16 @@ class Fault:
 
 @dataclass(slots=True)
 class FailingCalls:
-    """Histories of one seed."""
+    """Runs the fault-injection histories of one seed."""
 
     seed: int
     text_share: float = 0.0
     mutation: Mutation = field(default_factory=Mutation)
-    #: Faults planted, one by one.
+    #: The number of faults to inject, one per run.
     faults: int = 40
     failures_max: int = 3
     histories_max: int = 1 << 60
-    #: ``34.2``: only this fault.
+    #: If set, as in ``34.2``, inject only this fault.
     only: str = ""
     histories: int = 0
     failures: list[Failure] = field(default_factory=list)
@@ -107,7 +107,7 @@ class FailingCalls:
                 self.failures.append(Failure(name, f"{type(wrong).__name__}: {wrong}", told))
 
     def _work(self, session: Session, steps: list[Step], story: list[str]) -> None:
-        """The steps, until the shard has failed."""
+        """Run the steps until they end or the shard fails."""
         try:
             session.open(create=True)
         except (CrateError, Condition, OSError) as error:
@@ -118,7 +118,7 @@ class FailingCalls:
                 session.perform(step)  # type: ignore[arg-type]
             except (CrateError, Condition, OSError) as error:
                 story.append(f"{step}: {type(error).__name__}: {error}")
-                # A file that could not be made durable is shown by the system as if it were, until the next boot.
+                # Until the next boot, the page cache shows a file whose sync failed as if it were durable.
                 if session.shard.failure is not None or step == "reopen":
                     return
             else:
@@ -129,7 +129,9 @@ class FailingCalls:
             session.ledger.acknowledge()
 
     def _go_on(self, setup: Setup, image: Image, ledger: Ledger, name: str) -> None:
-        """The process starts again, the machine does not: pages whose sync failed are shown as if they were durable."""
+        """Restart only the process, so that pages whose sync failed still look durable, then write more and check after
+        power cuts.
+        """
         disk = SimulatedDisk(image, faults=self.mutation.faults.copy())
         again = new_session(setup, disk, ledger.fork(ledger.count, ledger.acknowledged), f"{name} on", self.mutation)
         again.open(create=True)

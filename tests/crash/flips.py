@@ -1,7 +1,7 @@
-"""``make bit-flips``: every byte of every file of a small shard changed, one at a time, and blocks, and lengths.
+"""Implements ``make bit-flips``, which corrupts every byte, block and length of a small shard's files, one at a time.
 
-Workers are processes of their own. One that dies (a library crashed on the bytes) or hangs is a failure of the damage it
-was looking at; another one goes on behind it.
+Workers are separate processes. If one crashes or hangs, its current corruption counts as a failure and a new worker
+continues after it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.crash.damage import Damage, Specimen, examine, make_specimen
 
 _HANG_S: Final = 60.0
 _PROGRESS_S: Final = 10.0
-#: A length that was believed must not take the machine's memory.
+#: A corrupt length field must not exhaust the machine's memory.
 _ADDRESS_SPACE_BYTES: Final = 16 << 30
 _FAILURES_MAX: Final = 30
 _DISK: Final = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
@@ -35,11 +35,11 @@ _DISK: Final = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 @dataclass(slots=True)
 class _Worker:
-    """A process and where in its damages it is."""
+    """A worker process and its progress through its corruptions."""
 
     process: multiprocessing.process.BaseProcess
     answers: Connection
-    #: Index of the damage it looks at.
+    #: The index of the corruption being examined.
     at: Any
     damages: list[Damage]
     moved_at: float
@@ -47,7 +47,7 @@ class _Worker:
 
 
 def work(specimen: Specimen, damages: list[Damage], first: int, at: Any, answers: Connection) -> None:
-    """Examine from ``first`` on; sends (counts, failures) at the end."""
+    """Examine the corruptions from index ``first`` on, and send a (verdict, message) for each."""
     resource.setrlimit(resource.RLIMIT_AS, (_ADDRESS_SPACE_BYTES, _ADDRESS_SPACE_BYTES))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     root = Path(tempfile.mkdtemp(prefix="bit-flips-", dir=_DISK))
@@ -66,14 +66,14 @@ def work(specimen: Specimen, damages: list[Damage], first: int, at: Any, answers
 
 
 class Examination:
-    """All damages, over some processes."""
+    """Distributes all corruptions over worker processes and collects the verdicts."""
 
     def __init__(self, specimen: Specimen, damages: list[Damage], processes: int) -> None:
         self.verdicts: Counter[str] = Counter()
         self.failures: list[str] = []
         self._specimen = specimen
         self._context = multiprocessing.get_context("forkserver")
-        # Dealt out, so that every process gets some of each file.
+        # Round robin, so that every process gets some of each file.
         self._workers = [self._start(damages[i::processes], 0) for i in range(processes) if damages[i::processes]]
 
     def _start(self, damages: list[Damage], first: int) -> _Worker:

@@ -1,13 +1,13 @@
-"""Crash histories: a workload cut at its calls to the disk, each start cut again, and what is left compared.
+"""Explores crash histories: cuts the power at a workload's disk calls, also during recovery, and checks what remains.
 
-A *history* is: a workload up to a call; the power fails before it (one of many ways the disk can settle); the shard is
-opened again, or the power fails before a call of that, and again; perhaps more writes and another cut; at the end an
-opening runs through and its contents are compared with the ledger. The workload runs once: the disk's image before each
-call is kept, so a history costs only its openings and checks.
+In a *history*, a workload runs up to a disk call, the power fails, and the disk ends up in one of many possible states.
+The shard is reopened, possibly with more power cuts during opening or after more writes. Finally an opening completes
+and the contents are compared with the ledger. The workload runs only once, keeping a disk image before each call, so a
+history costs only its openings and checks.
 
-A history has a name: ``17:34.5/r3.0/w2.7`` is the workload of seed 17, cut before its 34th call in way 5, then the
-opening cut before its 3rd call in way 0, then the steps after the next opening cut before the 2nd call in way 7. Chance is
-drawn from names only, so a name says everything and can be run again alone.
+The name ``17:34.5/r3.0/w2.7`` means: the workload of seed 17, cut before call 34 with variant 5; then the opening cut
+before call 3 with variant 0; then the steps after the next opening cut before call 2 with variant 7. All randomness is
+seeded from names, so any history can be replayed from its name.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.crash.disk import FIRST_DRAWN, KILLED, Faults, Image, SimulatedDisk
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, draw_setup, draw_steps
 
-#: Calls that only read: a power cut before them is the one before the next change.
+#: Calls that only read. A power cut before one of them is equivalent to one before the next change.
 READING: Final = frozenset({"read", "map", "names", "append"})
 _STEPS: Final = 14
 _MORE_STEPS: Final = 4
@@ -31,16 +31,16 @@ _TEXT_HISTORIES: Final = 100
 
 
 class PowerCut(BaseException):
-    """The machine is off. No Exception, so that nothing that handles those goes on."""
+    """The machine has lost power. Not an Exception, so that ordinary handlers do not catch it."""
 
 
 class UnknownHistory(Exception):
-    """A name says at which call of the file system power is cut; code that makes other calls has other histories."""
+    """A history's name refers to a disk call that does not exist, because the code now makes different calls."""
 
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The disk before a call, and how far the ledger was."""
+    """The disk image before a call, and the ledger's counts at that time."""
 
     call: str
     path: str
@@ -51,7 +51,7 @@ class Moment:
 
 @dataclass(slots=True)
 class Recorder:
-    """Keeps a moment before each call that changes the disk."""
+    """A disk watcher that records a :class:`Moment` before each call that changes the disk."""
 
     disk: SimulatedDisk
     ledger: Ledger
@@ -65,7 +65,7 @@ class Recorder:
 
 @dataclass(frozen=True, slots=True)
 class Mutation:
-    """A deliberate bug for a run; the default is none."""
+    """A deliberate bug to inject into a run. The default injects none."""
 
     faults: Faults = field(default_factory=Faults)
     acknowledges_early: bool = False
@@ -75,7 +75,7 @@ class Mutation:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A history that ended wrong."""
+    """A history that failed its checks."""
 
     name: str
     why: str
@@ -97,17 +97,17 @@ def new_session(setup: Setup, disk: SimulatedDisk, ledger: Ledger, name: str, mu
 
 @dataclass(slots=True)
 class Explorer:
-    """All histories of one seed, or those below one name."""
+    """Runs all crash histories of one seed, or only a named one."""
 
     seed: int
     text_share: float = 0.0
     mutation: Mutation = field(default_factory=Mutation)
-    #: Ways to settle per cut of the workload, beside the four plain ones.
+    #: The number of random power-cut variants per cut, in addition to the four fixed ones.
     drawn_variants: int = 5
     failures_max: int = 3
-    #: Stop after so many histories.
+    #: Stop after this many histories.
     histories_max: int = 1 << 60
-    #: Parts of a name: only this history is run.
+    #: The components of a history's name. If set, only that history runs.
     only: tuple[str, ...] = ()
     histories: int = 0
     cuts: int = 0
@@ -132,7 +132,7 @@ class Explorer:
             session.shard.close()
             ledger.acknowledge()
         except Exception as error:
-            # Without any crash.
+            # The workload failed without any crash.
             self._fail(name, error, story)
             return
         recorder("end", "")
@@ -146,12 +146,12 @@ class Explorer:
         return new_session(self._setup, disk, ledger, name, self.mutation)
 
     def _cut_all(self, recorder: Recorder, name: str, story: list[str]) -> None:
-        """Every call of the workload, in every plain way and some drawn ones."""
+        """Cut the power before every call of the workload, with every fixed variant and some random ones."""
         seen: set[tuple[int, int, int]] = set()
         variants = (*range(FIRST_DRAWN + self.drawn_variants), KILLED)
         places = [(index, variant) for index in _worth_cutting(recorder.moments) for variant in variants]
         if self._setup.has_text_index:
-            # Each opening builds an index, which costs as much as fifty others: some places of more workloads.
+            # Each opening builds an index, which costs as much as fifty plain openings, so sample fewer cuts.
             random.Random(f"places {self.seed}").shuffle(places)
             self.histories_max = min(self.histories_max, _TEXT_HISTORIES)
         for index, variant in places:
@@ -161,7 +161,7 @@ class Explorer:
                 self._cut(recorder, index, variant, f"{name}:", story, depth=1, seen=seen)
 
     def _cut_some(self, recorder: Recorder, name: str, kind: str, story: list[str], *, depth: int) -> None:
-        """A call or two of a later life: the deeper, the fewer."""
+        """Cut the power at a few random calls after a restart; fewer at greater depth."""
         if not recorder.moments or depth > _DEPTH_MAX:
             return
         wanted = self.only[depth - 1] if len(self.only) >= depth else None
@@ -200,7 +200,7 @@ class Explorer:
         if variant != KILLED:
             key = (image.fingerprint(), moment.count, moment.acknowledged)
             if key in seen:
-                return  # The same disk as a cut before: nothing new to learn.
+                return  # An earlier cut already produced this disk state.
             seen.add(key)
         self.cuts += 1
         ledger = recorder.ledger.fork(moment.count, moment.acknowledged)
@@ -214,11 +214,14 @@ class Explorer:
         self._start(image, ledger, name, told, depth=depth)
 
     def _start(self, image: Image, ledger: Ledger, name: str, story: list[str], *, depth: int) -> None:
-        """Open what a power cut left, check it; some of them are cut again, in the opening or after more writes."""
+        """Open and check the disk that a power cut left.
+
+        Sometimes cut the power again, during the opening or after more writes.
+        """
         self.histories += 1
         chance = random.Random(zlib.crc32(name.encode()) ^ 0x5EED)
         draw = chance.random()
-        # A killed process alone loses nothing; what matters is what the next one believes to be durable.
+        # Killing the process loses nothing by itself; what matters is what the next process assumes to be durable.
         share = 0.7 if name.endswith(f".{KILLED}") else 0.12
         is_followed = draw < share if not self.only else len(self.only) > depth
         disk = SimulatedDisk(image, faults=self.mutation.faults.copy())
@@ -238,13 +241,13 @@ class Explorer:
             self._cut_some(recorder, name, "r", [*story, "opened again"], depth=depth + 1)
             self._go_on(disk, session, name, story, chance, depth=depth)
         if self._setup.has_text_index:
-            # An open index has files and a thread of its own.
+            # An open index holds files and a thread.
             disk.watcher = None
             session.shard.close()
 
     @staticmethod
     def _start_again(disk: SimulatedDisk, session: Session) -> None:
-        """Opening is idempotent: another one, of the process only, gives the same."""
+        """Check that opening is idempotent: restarting only the process gives the same contents."""
         again = Session(
             session.setup,
             SimulatedDisk(disk.image()),
@@ -265,7 +268,7 @@ class Explorer:
         depth: int,
     ) -> None:
         steps: list[Step] = draw_steps(chance, _MORE_STEPS, self._setup)
-        # As cut in the opening, the ledger of the steps is the one after it.
+        # Record against the ledger as it is after the opening.
         recorder = Recorder(disk, session.ledger)
         disk.watcher = recorder
         told = [*story, "opened again"]
@@ -286,7 +289,9 @@ class Explorer:
 
 
 def _worth_cutting(moments: list[Moment]) -> list[int]:
-    """All moments, but of the pieces in which one file is written without a sync only the first, the last and some."""
+    """Return the indexes of the moments to cut at: all, except that runs of writes to one segment file are only
+    sampled.
+    """
     chosen = []
     for index, moment in enumerate(moments):
         around = moments[max(index - 1, 0) : index + 2]

@@ -1,7 +1,8 @@
-"""``make crash-kill``: real processes, real files, SIGKILL.
+"""Implements ``make crash-kill``, which sends SIGKILL to real processes that write real files.
 
-Three kinds of rounds: a shard process killed by strace at a call to the system (``--points``), the same at any time
-with refreshes, merges and flushes beside the writes (``--rounds``), and a whole server under clients (``--server-rounds``).
+There are three kinds of round: strace kills a shard process at a system call (``--points``); a shard process is killed
+at a random time during concurrent refreshes, merges and flushes (``--rounds``); or a whole server is killed under
+client load (``--server-rounds``).
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _LIVES_AT_ONCE = 25
 
 @dataclass(frozen=True, slots=True)
 class Lives:
-    """What a chain of lives gave."""
+    """The result of one chain of process runs."""
 
     is_traced: bool
     lives: int

@@ -1,8 +1,8 @@
-"""Lives of a real shard process, each ended by SIGKILL: at a call to the system that strace picks, or at any time.
+"""Repeatedly starts a real shard process and kills it, either at a system call through strace or at a random time.
 
-In: a directory, a ledger that lives as long as it, a place to die. Out: what each start finds, compared with the ledger
-by the same checks as on the simulated disk (:mod:`tests.crash.session`, over a pipe). What a killed process has written
-is in the system's cache, so it must be there in full: nothing that a call returned for may be missing, synced or not.
+After each start, the contents are compared with the ledger by the same checks as on the simulated disk
+(:mod:`tests.crash.session`, over a pipe). A killed process's writes remain in the page cache, so nothing that a call
+returned for may be missing, synced or not.
 """
 
 from __future__ import annotations
@@ -30,24 +30,24 @@ from tests.crash.histories import Failure
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, draw_setup, draw_steps
 
-#: Calls to the system that change files; strace takes names with a question mark as "if there is one here".
+#: The system calls that change files. In strace, a "?" prefix means "if it exists on this platform".
 SYSCALLS: Final = (
     *("pwrite64", "fdatasync", "fsync", "rename", "unlink", "ftruncate", "fallocate"),
     *("mkdir", "rmdir", "unlinkat", "linkat", "write"),
 )
 _STEPS: Final = 30
-#: After so many lives a chain starts with an empty directory.
+#: After this many process runs, a chain starts over with an empty directory.
 _LIVES: Final = 25
 _ROOT: Final = Path(__file__).parents[2]
 _DISK: Final = Path("/dev/shm") if os.access("/dev/shm", os.W_OK) else Path(tempfile.gettempdir())
 
 
 class Died(BaseException):
-    """The process is gone. No Exception: a killed write was not refused."""
+    """The process has died. Not an Exception, because a killed write does not count as refused."""
 
 
 class RemoteShard:
-    """The methods of a shard, called in another process."""
+    """A proxy that calls the methods of a shard in another process."""
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self._process = process
@@ -93,19 +93,19 @@ class RemoteShard:
 
 @dataclass(slots=True)
 class Chain:
-    """Life after life on one directory, until it has seen enough and starts anew."""
+    """A sequence of process runs on one directory, which is reset periodically."""
 
     seed: int
     is_traced: bool
     lives: int = 0
-    #: Lives that ended at the call strace picked: (system call, its number).
+    #: The number of runs that strace killed, by system call.
     points: Counter[str] = field(default_factory=Counter)
     failures: list[Failure] = field(default_factory=list)
     _story: list[str] = field(default_factory=list)
     _seen: dict[str, int] = field(default_factory=lambda: dict.fromkeys(SYSCALLS, 8))
 
     def run(self, lives: int) -> None:
-        """So many lives; stops at the first failure."""
+        """Start and kill the process ``lives`` times, stopping at the first failure."""
         chance = random.Random(self.seed)
         directory = Path(tempfile.mkdtemp(prefix=f"crash-kill-{self.seed}-", dir=_DISK))
         try:
@@ -145,7 +145,7 @@ class Chain:
             start_new_session=True,
         ) as process:
             if not self.is_traced:
-                # From the start of the process on in one of five lives, so that openings are hit, too.
+                # In one run in five, time the kill from process start, so that openings are hit too.
                 timer = threading.Timer(0.4 + 0.4 * chance.random() if chance.random() < 0.2 else 60, _kill, (process,))
                 timer.start()
             try:
@@ -160,7 +160,7 @@ class Chain:
                 if timer is not None:
                     timer.cancel()
                 _kill(process)
-                # What was not sent to a dead process cannot be flushed either.
+                # Unsent input cannot be flushed to a dead process.
                 with contextlib.suppress(BrokenPipeError):
                     process.stdin.close()  # type: ignore[union-attr]
         if self.is_traced:
@@ -194,19 +194,21 @@ class Chain:
         self.failures.append(Failure(f"{kind} {self.seed}, life {self.lives}", why, (*self._story[-80:], *told)))
 
     def _learn(self, trace: Path, call: str) -> None:
-        """How often each call came, for places to die in the next lives; and whether this one died where it should."""
+        """Count the system calls in the trace to choose later kill points, and record whether strace
+        killed this run.
+        """
         text = trace.read_text(errors="replace")
         trace.unlink()
         counts = Counter(re.findall(r"^\d+ +(\w+)\(", text, re.MULTILINE))
         for name in SYSCALLS:
-            # A life cut short says little about how many there are.
+            # A run that was cut short underestimates the number of calls.
             self._seen[name] = max(counts[name] + 2, self._seen[name] * 9 // 10, 2)
         if "killed by SIGKILL" in text:
             self.points[call] += 1
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:
-    """With strace, whose child would live on and keep the pipes open."""
+    """Kill the whole process group. Otherwise strace's child would survive and keep the pipes open."""
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
 
@@ -219,7 +221,7 @@ def _strace(call: str, number: int, trace: Path) -> list[str]:
 
 
 def strace_refusal() -> str | None:
-    """Why there can be no traced lives here, or None."""
+    """Return the reason why strace cannot be used here, or None."""
     if shutil.which("strace") is None:
         return "strace is missing: apt-get install -y strace"
     with tempfile.TemporaryDirectory() as directory:

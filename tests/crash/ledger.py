@@ -1,8 +1,7 @@
-"""What must be true of a shard: every row operation in order, and how many of them were acknowledged.
+"""Models the expected contents of a shard: every row operation in order, and how many were acknowledged.
 
-In: the operations of a workload, before they are given to the shard. Out: the only contents a shard may have after any
-crash. The log is one sequence, so what survives is a *prefix* of the operations: at least the acknowledged ones, at most
-the ones begun. That is stronger than "no acknowledged row lost, none resurrected, no wrong value", and implies them.
+The translog is one sequence, so a crash must leave a *prefix* of the operations: at least the acknowledged ones and at
+most the started ones. This implies that no acknowledged row is lost, none is resurrected, and no value is wrong.
 """
 
 from __future__ import annotations
@@ -13,17 +12,17 @@ from typing import Any, Final, NamedTuple
 
 from cratepy.storage.operations import Refusal
 
-#: Lengths of the text of a row: nothing, less than a sector, about one, several.
+#: The lengths of a row's text: empty, less than a sector, about one sector, and several.
 _LENGTHS = (0, 7, 40, 300, 520, 1_300)
-#: Words of the full-text column: each is in every third row, and one is in all.
+#: Words for the full-text column. Each occurs in every third row; another word occurs in all.
 WORDS = ("amber", "birch", "cedar")
-#: Numbers from here on tell the length of their text: see :func:`sized`.
+#: Numbers from here on encode the length of their text; see :func:`sized`.
 _SIZED: Final = 1 << 40
 _SIZES: Final = 1 << 12
 
 
 class Row(NamedTuple):
-    """A row as the shard must give it."""
+    """A row as the shard must return it."""
 
     id: str
     number: int
@@ -33,16 +32,19 @@ class Row(NamedTuple):
 
 
 class RowPlan(NamedTuple):
-    """A row of a batch: to write (a number, which all its values follow from) or to delete (None)."""
+    """A planned row of a batch: a number from which all its values derive, or None for a delete."""
 
     id: str
     number: int | None
-    #: (seq_no, primary_term) it must have.
+    #: The (seq_no, primary_term) that the row must currently have.
     expected: tuple[int, int] | None = None
 
 
 def sized(number: int, length: int) -> int:
-    """A number whose text has this length; all of them take the same bytes in a log."""
+    """Return a row number whose text has the given length.
+
+    All such numbers take the same number of bytes in a translog.
+    """
     assert number < 1 << 20
     assert length < _SIZES
     return _SIZED + number * _SIZES + length
@@ -72,7 +74,7 @@ def words_of(number: int) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Expected:
-    """What a batch must be answered."""
+    """The expected result of a batch."""
 
     failures: list[tuple[int, Refusal]]
     versions: list[int]
@@ -80,20 +82,22 @@ class Expected:
 
 
 class Ledger:
-    """``states[n]`` is the shard after the first n operations; ``acknowledged`` counts operations."""
+    """The model of a shard. ``states[n]`` is its contents after n operations, and ``acknowledged``
+    counts operations.
+    """
 
     __slots__ = ("acknowledged", "next_number", "primary_term", "states")
 
     def __init__(self) -> None:
         self.states: list[dict[str, Row]] = [{}]
         self.acknowledged = 0
-        #: Never used twice, not even by rows that were lost: so an old value is told from a new one.
+        #: Never reused, even after rows are lost, so that an old value cannot be mistaken for a new one.
         self.next_number = 1
         self.primary_term = 1
 
     @property
     def count(self) -> int:
-        """Operations begun; also the next sequence number."""
+        """Return the number of started operations, which is also the next seq_no."""
         return len(self.states) - 1
 
     @property
@@ -101,7 +105,7 @@ class Ledger:
         return self.states[-1]
 
     def fork(self, count: int, acknowledged: int) -> Ledger:
-        """As it was when ``count`` operations had begun."""
+        """Return a copy of the ledger as it was when ``count`` operations had started."""
         forked = Ledger()
         forked.states = self.states[: count + 1]
         forked.acknowledged = acknowledged
@@ -110,7 +114,10 @@ class Ledger:
         return forked
 
     def write(self, kind: str, plans: Sequence[RowPlan]) -> Expected:
-        """Decide a batch by the rules of the storage seam; the operations count as begun from now on."""
+        """Apply a batch by the storage layer's rules and return the expected result.
+
+        Its operations now count as started.
+        """
         first = self.count
         failures: list[tuple[int, Refusal]] = []
         versions = []
@@ -139,16 +146,19 @@ class Ledger:
         return Expected(failures, versions, first)
 
     def take_back(self, count: int) -> None:
-        """A write was refused as a whole: it never began."""
+        """Roll back to ``count`` operations, because a write was refused as a whole."""
         assert count >= self.acknowledged
         del self.states[count + 1 :]
 
     def acknowledge(self) -> None:
-        """Everything begun was promised to last."""
+        """Mark all started operations as acknowledged."""
         self.acknowledged = self.count
 
     def restart(self, count: int) -> None:
-        """A start showed the first ``count`` operations: the others are gone, these are promised."""
+        """Record that a restart found the first ``count`` operations.
+
+        These now count as acknowledged, and the rest are dropped.
+        """
         assert self.acknowledged <= count <= self.count
         del self.states[count + 1 :]
         self.acknowledged = count

@@ -1,7 +1,7 @@
-"""Deliberate bugs, each a step of the discipline left out: the proof that the simulation would notice.
+"""Defines deliberate bugs, each omitting one durability step, to show that the crash simulation detects them.
 
-They are made in the simulated disk, the clock and the ledger, never in the product: what a step left out does to the disk
-is the same as the disk not doing it. A mutant is caught when some history of it fails.
+They are injected into the simulated disk, the clock and the ledger, never into the product: a disk that ignores a step
+has the same effect as code that omits it. A mutant is caught when one of its histories fails.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from tests.crash.disk import Faults
 from tests.crash.failing import FailingCalls
 from tests.crash.histories import Explorer, Mutation
 
-#: A mutant must be caught within so many histories.
+#: A mutant must be caught within this many histories.
 HISTORIES_MAX: Final = 20_000
-#: Seeds of its own, so that a lucky seed of the main run is no excuse.
+#: Separate seeds, so that the result does not depend on a lucky seed of the main run.
 _FIRST_SEED: Final = 1_000_000
 
 
@@ -54,7 +54,7 @@ MUTANTS: Final = (
 
 
 def hunt(mutant: Mutant, histories_max: int = HISTORIES_MAX) -> int:
-    """Histories until it was caught, or 0: it was not."""
+    """Return the number of histories it took to catch the mutant, or 0 if it was not caught."""
     histories, seed = 0, _FIRST_SEED
     with _checksums(mutant.has_checksums):
         while histories < histories_max:
@@ -74,7 +74,7 @@ def hunt(mutant: Mutant, histories_max: int = HISTORIES_MAX) -> int:
 
 @contextmanager
 def _checksums(are_real: bool) -> Iterator[None]:
-    """Without: every checksum of everything is 0, so all agree."""
+    """Unless ``are_real``, make every checksum 0 during the ``with`` block, so that all comparisons succeed."""
     if are_real:
         yield
         return

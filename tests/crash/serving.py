@@ -1,8 +1,8 @@
-"""A whole server under writing clients, killed again and again: every acknowledged change of every row is there.
+"""Repeatedly kills a whole server under write load and checks that every acknowledged change survives.
 
-In: how many rounds. Out: what differs. Clients write over HTTP (single inserts, upserts, deletes, bulk); each keeps, per
-key, the value that was acknowledged and those whose answers never came. After each restart a key must have one of them.
-Beside each client a reader asks for the keys that are just being written: a value it was shown must be there, or a later one.
+Clients write over HTTP (single inserts, upserts, deletes, bulk). For each key, a client tracks the acknowledged value
+and the values that got no reply; after a restart the key must have one of them. A concurrent reader queries the keys
+being written, and any value it saw, or a later one, must survive too.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.crash.killing import strace_refusal
 
 _CLIENTS: Final = 3
 _KEYS: Final = 40
-#: A sync takes 30 ms, so that most kills come between a write and its sync. The server keeps the process id (``-D``).
+#: Delay each sync by 30 ms, so that most kills fall between a write and its sync. ``-D`` keeps the server's process id.
 _SLOW_DISK: Final = (
     *("strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", "/dev/null"),
     *("-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=30000"),
@@ -28,21 +28,21 @@ _SLOW_DISK: Final = (
 
 @dataclass(slots=True)
 class Client:
-    """Writes keys of its own until told to stop or the server is gone."""
+    """A client that writes its own keys until it is stopped or the server dies."""
 
     number: int
     cluster: Cluster
     chance: random.Random
-    #: Key → acknowledged value; None: not there.
+    #: The acknowledged value of each key, or None if it is absent.
     known: dict[str, int | None] = field(default_factory=dict)
-    #: Key → values sent since, whose fate is not known.
+    #: The values sent since then whose outcome is unknown, by key.
     unknown: dict[str, list[int | None]] = field(default_factory=dict)
     acknowledged: int = 0
     unexpected: list[str] = field(default_factory=list)
     value: int = 0
-    #: Key → the last value a reader got; values only grow.
+    #: The last value that the reader saw for each key. Values only increase.
     shown: dict[str, int] = field(default_factory=dict)
-    #: Key → the number of its last deletion; they count as values do.
+    #: The number of each key's last deletion, drawn from the same counter as the values.
     deleted: dict[str, int] = field(default_factory=dict)
     reads: int = 0
 
@@ -58,7 +58,7 @@ class Client:
                 return  # The server died before it answered.
 
     def read(self, is_over: threading.Event) -> None:
-        """Ask for rows whose writes are under way, until told to stop or the server is gone."""
+        """Read rows whose writes are in flight, until stopped or the server dies."""
         node = self.cluster.nodes[0]
         while not is_over.is_set():
             for key in list(self.unknown):
@@ -97,7 +97,7 @@ class Client:
         self.acknowledged += len(keys)
 
     def check(self, found: dict[str, int]) -> list[str]:
-        """What is wrong with what is there now; from now on that is what is known."""
+        """Return a description of each unexpected value in ``found``, and adopt ``found`` as the known state."""
         wrong = list(self.unexpected)
         for key in (f"{self.number}-{key}" for key in range(_KEYS)):
             possible = [self.known.get(key), *self.unknown.get(key, [])]
@@ -111,7 +111,7 @@ class Client:
 
 
 def serve_and_kill(rounds: int, seed: int) -> tuple[int, int, list[str]]:
-    """(acknowledged row changes, reads beside them, what was wrong) after so many kills."""
+    """Kill the server ``rounds`` times, and return (acknowledged row changes, concurrent reads, errors found)."""
     chance = random.Random(seed)
     wrong: list[str] = []
     with (

@@ -1,8 +1,7 @@
-"""A shard under a workload: steps in, each answer compared with the ledger's.
+"""Runs workload steps on a shard and compares every result with the ledger, raising AssertionError on a difference.
 
-In: a :class:`Setup` (table, seed) and steps. Out: AssertionError with what differs, or nothing. It speaks only the shard's
-public words (``ShardStore.open_shard``, ``write``, ``sync``, ``refresh``, ``flush``, ``scan``, ``get`` …), so that it holds
-for whatever is behind them.
+It uses only the shard's public interface (``ShardStore.open_shard``, ``write``, ``sync``, ``refresh``, ``flush``,
+``scan``, ``get`` …), so it is independent of the implementation.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from tests.crash.disk import SECTOR, SimulatedDisk
 from tests.crash.ledger import Ledger, Row, RowPlan
 
 ROOT: Final = Path("/d")
-#: Of aligned records: longer than what an encoding spends fewer bytes of length on.
+#: The minimum text length in aligned records, long enough that its length prefix always has the same size.
 _LEAST_TEXT: Final = 300
 _IDS: Final = tuple(f"k{i}" for i in range(7))
 _OBJECT: Final = object_of((Field("a", INTEGER), Field("b", TEXT)))
@@ -48,7 +47,7 @@ class Setup:
     has_object: bool = False
     has_text_index: bool = False
     codec: str = "default"
-    #: Records of the log begin where sectors begin, so that a whole old record can come back behind a new one.
+    #: Translog records start at sector boundaries, so that a complete stale record can reappear after a new one.
     is_aligned: bool = False
 
     @property
@@ -82,7 +81,7 @@ class Setup:
         return pa.schema([pa.field(f"c{i}", stored_type(t)) for i, (_, t) in enumerate(self.columns, 1)])
 
     def values(self, number: int) -> tuple[Any, ...]:
-        """The SQL values of a row."""
+        """Return the SQL values of the row with this number."""
         values: list[Any] = [number, ledgers.text_of(number)]
         if self.has_object:
             values.append(ledgers.object_of(number))
@@ -96,7 +95,7 @@ class Setup:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A batch; its rows are drawn when it is done, since what is right to expect depends on what is there."""
+    """A write step. Its rows are chosen when it runs, because the expected versions depend on the current contents."""
 
     kind: Literal["insert", "index", "delete"]
     seed: int
@@ -150,7 +149,7 @@ def draw_steps(chance: random.Random, count: int, setup: Setup) -> list[Step]:
 
 
 def shrink_limits() -> None:
-    """Small bounds, so that a tiny workload passes through every mechanism. For a process of its own."""
+    """Lower some limits, so that a tiny workload exercises every mechanism. Use it only in a dedicated process."""
     for name, value in (
         ("MERGE_SEGMENTS", 3),
         ("TRANSLOG_RESERVE_BYTES_MIN", 1_024),
@@ -162,20 +161,20 @@ def shrink_limits() -> None:
 
 @dataclass(slots=True)
 class Session:
-    """One life of the shard: from an opening to a crash or a clean close."""
+    """One run of the shard, from opening to a crash or a clean close."""
 
     setup: Setup
     files: FileSystem
     ledger: Ledger
     clock: FakeClock
     root: Path = ROOT
-    #: For a mutant: acknowledges before the log is synced.
+    #: A mutant: acknowledge writes before the translog is synced.
     acknowledges_early: bool = False
     shard: Shard = field(init=False)
     store: ShardStore = field(init=False)
 
     def open(self, *, create: bool) -> None:
-        """Raises whatever opening raises."""
+        """Create a store and open the shard in it."""
         self.store = ShardStore(self.root, clock=self.clock, files=self.files)
         self.shard = self.store.open_shard(
             self.setup.definition(), 0, "a", primary_term=self.ledger.primary_term, create=create
@@ -238,7 +237,7 @@ class Session:
             primary_term=ledger.primary_term,
             expected=wanted if any(wanted) else None,
         )
-        # What nobody is told of before a sync may be written by that.
+        # An awaited record may stay buffered until the next sync.
         is_awaited = random.Random(step.seed).random() < 0.6
         try:
             if isinstance(rows, PlainRow) and batch.expected is None:
@@ -258,12 +257,12 @@ class Session:
             ledger.acknowledge()
 
     def _write_row(self, row_id: str, row: PlainRow, *, is_awaited: bool) -> bool:
-        """The short way of a row that is the first of its id; False: it is not."""
+        """Insert a row through the single-row fast path. Return False if its id already exists."""
         shard, ledger = self.shard, self.ledger
         written = shard.write_row(row_id, row, primary_term=ledger.primary_term, is_awaited=is_awaited)
         if written is None:
             return False
-        # A flush beside it begins another generation of the log, which is longer by its header.
+        # A concurrent flush starts a new generation, whose header advances the position.
         assert written[0] <= shard.position, (written, shard.position)
         if self.acknowledges_early:
             ledger.acknowledge()
@@ -300,7 +299,7 @@ class Session:
         return ledgers.sized(number, _LEAST_TEXT + -end % SECTOR)
 
     def _work_beside(self, written_bytes: int) -> None:
-        """In the middle of a merge: rows that it copies die, and a refresh says so."""
+        """Run random steps in the middle of a merge, so that rows being merged are deleted and refreshed."""
         chance = random.Random(self.ledger.next_number * 1_000 + written_bytes)
         beside: list[Step] = [
             Write(chance.choice(("index", "delete")), chance.getrandbits(30), 2, is_plain=False),
@@ -312,7 +311,9 @@ class Session:
     # --- checks ------------------------------------------------------------------------------------------------------
 
     def settle(self) -> None:
-        """After an opening: what is there is a prefix of what was begun, with all that was acknowledged."""
+        """Check after opening that the shard holds a prefix of the started operations that includes all acknowledged
+        ones.
+        """
         count = self.shard.stats().max_seq_no + 1
         ledger = self.ledger
         assert count >= ledger.acknowledged, f"{ledger.acknowledged - count} acknowledged operations are lost"
@@ -323,7 +324,7 @@ class Session:
         self.check_gets()
 
     def _is_all_visible(self) -> bool:
-        """An opening makes everything visible, unless the disk is full."""
+        """Refresh if rows are still buffered. Return False if a full disk prevents that."""
         if self.shard.stats().buffered_rows == 0:
             return True
         try:
@@ -333,7 +334,7 @@ class Session:
         return True
 
     def check_scan(self, state: dict[str, Row]) -> None:
-        """A scan of everything is exactly the state, in the order of the sequence numbers."""
+        """Check that a full scan returns exactly the state, in seq_no order."""
         columns = [f"c{i}" for i in range(1, len(self.setup.columns) + 1)]
         sources = ["_id", "_seq_no", "_primary_term", "_version", *columns]
         if self.setup.has_object:
@@ -359,7 +360,7 @@ class Session:
             self._check_search(state)
 
     def _check_search(self, state: dict[str, Row]) -> None:
-        """One query that all rows with words match, and whether they match another one, too."""
+        """Check a search with one query that every row with words matches and a second, optional query."""
         source = f"c{len(self.setup.columns)}"
         word = ledgers.WORDS[len(state) % len(ledgers.WORDS)]
         queries = tuple(MatchQuery(sources=(IndexedSource(source),), text=text) for text in ("Common", word))
@@ -377,7 +378,7 @@ class Session:
         return value.get("a"), value.get("b")
 
     def check_more(self) -> None:
-        """Answers that only some rigs ask for: bounds, columns on their own, every committed file."""
+        """Run the extra checks that only some tests need: min/max, a single-column scan, and all file checksums."""
         shard = self.shard
         numbers = [row.number for row in self.ledger.now.values()]
         bounds = shard.bounds("c1")
@@ -390,7 +391,7 @@ class Session:
         shard.verify()
 
     def check_gets(self) -> None:
-        """Every id, real time; those that are not there, too."""
+        """Check a real-time get of every id, including absent ones."""
         sources = ["_seq_no", "_primary_term", "_version", *(f"c{i}" for i in range(1, len(self.setup.columns) + 1))]
         state = self.ledger.now
         found = self.shard.get(_IDS, sources)
@@ -407,7 +408,7 @@ def _tuples(batch: pa.RecordBatch) -> Iterator[tuple[Any, ...]]:
 
 
 def difference(what: str, found: Any, expected: Any) -> str:
-    """Short enough to print, with the beginning of both."""
+    """Return an abbreviated message that shows the found and the expected value."""
     return f"{what} gives {_short(found)}, expected {_short(expected)}"
 
 
@@ -420,7 +421,9 @@ def _short(value: Any) -> str:
 
 @functools.cache
 def _record_bytes() -> dict[tuple[bool, bool], int]:
-    """Bytes of an aligned record beside its text: (first of its log, replaces a row) → bytes. Found by writing some."""
+    """Measure the overhead of an aligned record beyond its text, keyed by (is first in its translog,
+    replaces a row).
+    """
     found: dict[tuple[bool, bool], int] = {}
     setup = Setup(is_aligned=True)
     session = Session(setup, SimulatedDisk(), Ledger(), FakeClock())

@@ -1,10 +1,10 @@
-"""A process that holds one shard and nothing else: what ``make crash-kill`` kills.
+"""Runs a process that holds a single shard, for ``make crash-kill`` to kill.
 
-    python -m tests.crash.shard_process DIRECTORY SETUP [busy]
+  python -m tests.crash.shard_process DIRECTORY SETUP [busy]
 
-In: lines on standard input, each a call of the shard (base64 of a pickled (method, arguments)). Out: lines with what it
-returned. Real files, real fsyncs, the store's own committer; with ``busy`` a thread refreshes, merges and flushes all the
-time beside the calls. The end of the input is the end of the process, without closing the shard.
+Each input line is a shard call (a pickled method name and arguments in base64), and each output line is its result. It
+uses real files, real fsyncs and the store's committer. With ``busy``, a thread refreshes, merges and flushes
+continuously. At the end of the input, the process exits without closing the shard.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.crash.session import Setup, shrink_limits
 
 
 def sync(store: ShardStore, shard: Shard, position: int) -> None:
-    """As a statement waits for its rows."""
+    """Wait through the store's committer until ``position`` is durable, as a statement does."""
     is_done = threading.Event()
     errors: list[BaseException] = []
 

@@ -1,9 +1,10 @@
-"""``make crash-sim``: crash histories by the million, on all cores, and mutants to show that they would notice.
+"""Implements ``make crash-sim``, which runs a million crash histories on all cores and then checks that mutants are
+caught.
 
-    python -m tests.crash.simulate --histories 1000000     run so many histories, seeds 0, 1, 2, …; then the mutants
-    python -m tests.crash.simulate --replay 17:34.5/r3.0   run one history alone and tell its story
+  python -m tests.crash.simulate --histories 1000000     run histories from seeds 0, 1, 2, …; then the mutants
+  python -m tests.crash.simulate --replay 17:34.5/r3.0   run a single history and print its steps
 
-The result depends on seeds only, not on the number of processes. A worker that dies (a library crashed) is a failure.
+The result depends only on the seeds, not on the number of processes. A worker that crashes counts as a failure.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ def main() -> int:
 
 
 def replay(name: str) -> int:
-    """One history alone, with its story."""
+    """Run a single history by name, print any failure with its steps, and return the exit code."""
     prepare()
     seed, _, rest = name.partition(":")
     run: Explorer | FailingCalls | ThreadedRun

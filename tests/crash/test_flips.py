@@ -1,4 +1,4 @@
-"""The quick version of ``make bit-flips``: one of twenty-five damages."""
+"""The quick version of ``make bit-flips``, which tries one corruption in twenty-five."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.crash.damage import Damage, examine, make_specimen
 
 
-def test_damaged_bytes_are_refused_by_name_or_harmless() -> None:
+def test_corruption_is_either_harmless_or_refused_with_the_file_name() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.crash.flips", "--every", "25", "--processes", "2"],
         cwd=Path(__file__).parents[2],
@@ -21,8 +21,8 @@ def test_damaged_bytes_are_refused_by_name_or_harmless() -> None:
     assert done.stdout.endswith(" passed, 0 failed\n")
 
 
-def test_the_examination_sees_wrong_answers(tmp_path: Path) -> None:
-    """With the files of one shard and the ledger of another."""
+def test_the_corruption_check_detects_wrong_answers(tmp_path: Path) -> None:
+    """Uses a ledger that does not match the shard's files."""
     specimen = make_specimen(tmp_path / "made")
     assert examine(specimen, None, tmp_path / "whole") == "right"
     del specimen.ledger.states[-1]
@@ -33,7 +33,7 @@ def test_the_examination_sees_wrong_answers(tmp_path: Path) -> None:
     raise AssertionError("it was not seen")
 
 
-def test_a_log_whose_end_is_gone_is_shorter(tmp_path: Path) -> None:
+def test_a_truncated_newest_translog_opens_with_fewer_operations(tmp_path: Path) -> None:
     specimen = make_specimen(tmp_path / "made")
     log = specimen.newest_log
     cut = Damage(log, "cut", len(specimen.files[log]) - 600)

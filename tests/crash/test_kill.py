@@ -1,4 +1,4 @@
-"""The quick version of ``make crash-kill``: some kills at calls and some at any time; no server."""
+"""The quick version of ``make crash-kill``: a few kills at system calls and at random times, without a server."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.crash.killing import Chain, strace_refusal
 
 
 @pytest.mark.parametrize("is_traced", [True, False])
-def test_a_killed_process_leaves_all_that_was_acknowledged(is_traced: bool) -> None:
+def test_a_killed_process_loses_no_acknowledged_write(is_traced: bool) -> None:
     refusal = strace_refusal() if is_traced else None
     if refusal is not None:
         pytest.skip(refusal)

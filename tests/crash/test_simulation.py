@@ -1,4 +1,4 @@
-"""The quick version of ``make crash-sim``: five thousand histories and every mutant, on two cores."""
+"""The quick version of ``make crash-sim``: a few thousand histories and every mutant, on two cores."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_no_history_loses_or_invents_a_row_and_every_mutant_is_caught() -> None:
     assert done.stdout.endswith(" passed, 0 failed\n")
 
 
-def test_threads_are_seen_to_lose_rows_when_the_log_is_not_synced() -> None:
+def test_the_threaded_run_detects_lost_rows_when_the_translog_is_not_synced() -> None:
     run = ThreadedRun(1, faults=Faults(skipped_syncs=("/translog-",)))
     run.run()
     assert run.failures
@@ -34,20 +34,21 @@ def test_threads_are_seen_to_lose_rows_when_the_log_is_not_synced() -> None:
 @pytest.mark.parametrize(
     "history",
     [
-        # The first sync failed: the system shows the log's beginning as if it had been written; the rows behind it were lost with it.
+        # The first sync failed, but the page cache still showed the start of the translog. Later rows were lost with
+        # it.
         "100006:e7.1",
         "100010:e7.0",
         "100004:e18.0",
         "100105:e86.1",
         "200139:17.2/w0.99/r1.13",
-        # Killed before the first sync of a log, which went on with rows behind a beginning that was not durable.
+        # Killed before a translog's first sync. Rows were then appended after a start that was not durable.
         "178:49.5/r9.99/w7.11",
         "250:24.7/r11.99/w11.5",
-        # Made anew in a directory whose removal was not durable: a segment of the old one came back.
+        # Recreated in a directory whose removal was not durable, so a segment of the old copy came back.
         "359:34.5/r10.99/r4.9",
     ],
 )
-def test_a_log_whose_beginning_may_not_be_durable_is_not_built_upon(history: str) -> None:
+def test_rows_are_not_appended_to_a_translog_whose_start_may_not_be_durable(history: str) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.crash.simulate", "--replay", history],
         cwd=Path(__file__).parents[2],

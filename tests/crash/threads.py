@@ -1,10 +1,9 @@
-"""Power cuts under threads: writers, the committer and maintenance at the same time, images of the disk at any moment.
+"""Simulates power cuts while writers, the committer and maintenance run concurrently.
 
-In: a seed. Out: failures. What :mod:`tests.crash.histories` does call by call in one thread, here with the store's own way
-to acknowledge (``when_durable``). Each writer has ids of its own, so what it was told and when is one sequence; the shard's
-log interleaves them. After a cut: of each writer's writes a prefix is there, with all that were acknowledged before the image
-was taken. Which threads meet where is up to the machine, so a name (``20:t``)
-repeats the chance, not the failure.
+Unlike the single-threaded :mod:`tests.crash.histories`, this uses the store's own acknowledgements (``when_durable``)
+and takes disk images at arbitrary moments. Each writer has its own ids. After a cut, a prefix of each writer's writes
+must exist, including all that were acknowledged before the image was taken. Thread scheduling varies, so a name
+(``20:t``) reproduces the random choices but not necessarily the failure.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ _SETUP: Final = Setup()
 
 
 class _Locked:
-    """An object whose methods run one at a time, with all others behind the same lock; files it opens, too."""
+    """A proxy that serializes all method calls with one lock, including those of the files it opens."""
 
     def __init__(self, inner: Any, lock: threading.RLock) -> None:
         self._inner = inner
@@ -54,7 +53,7 @@ class _Locked:
 
 @dataclass(slots=True)
 class _Writer:
-    """Writes numbers 0, 1, 2, … of its own to a few ids; a number's id is the number modulo 3, every fifth is a delete."""
+    """Writes the numbers 0, 1, 2, … to its own three ids in turn. Every fifth write is a delete."""
 
     number: int
     begun: int = 0
@@ -66,7 +65,7 @@ class _Writer:
             try:
                 position = self._write(shard, self._batch(number), is_awaited=number % 3 > 0)
             except ShardFailed:
-                return  # Closed: the run is over.
+                return  # The shard is closed, so the run is over.
             done = threading.Event()
             store.when_durable(shard, position, self._acknowledger(number, done))
             if chance.random() < 0.7:
@@ -99,7 +98,7 @@ class _Writer:
         return WriteBatch(kind="index", ids=ids, rows=row, primary_term=1)
 
     def after(self, count: int) -> dict[str, int]:
-        """Its ids after so many of its writes."""
+        """Return the expected value of each of this writer's ids after ``count`` writes."""
         state: dict[str, int] = {}
         for number in range(count):
             row_id = f"w{self.number}-{number % 3}"
@@ -113,7 +112,7 @@ class _Writer:
 @dataclass(frozen=True, slots=True)
 class _Shot:
     image: Image
-    #: Per writer: acknowledged before the image was taken, begun after it was.
+    #: Per writer: the writes acknowledged before the image was taken, and those started by the time it was.
     acknowledged: tuple[int, ...]
     begun: tuple[int, ...]
 
@@ -186,7 +185,7 @@ class ThreadedRun:
 
 
 def _maintain(shard: Shard, is_over: threading.Event, chance: random.Random) -> None:
-    """Refresh, merge and flush, in a thread of its own."""
+    """Refresh, merge and flush at random until ``is_over`` is set."""
     while not is_over.is_set():
         match chance.randrange(4):
             case 0:

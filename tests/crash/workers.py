@@ -1,6 +1,6 @@
-"""The processes of ``make crash-sim``: a seed in, its outcome out; a mutant in, whether it was caught.
+"""Runs the seeds and mutants of ``make crash-sim`` in worker processes.
 
-A module of its own so that worker processes import this and not the program.
+It is a separate module so that workers do not import the main program.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from tests.crash.session import shrink_limits
 from tests.crash.threads import ThreadedRun
 from tests.lifeline import end_with
 
-#: Share of the workloads with a full-text column: building an index costs as much as fifty histories.
+#: The fraction of workloads with a full-text column. Building an index costs as much as fifty histories.
 TEXT_SHARE: Final = 0.05
-#: One of so many seeds is run under threads, too: that takes as long as all of its other histories.
+#: One seed in this many also gets a threaded run, which takes as long as all its other histories.
 THREADED_EVERY: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What a seed gave."""
+    """The results of one seed."""
 
     seed: int
     cuts: int
@@ -41,7 +41,7 @@ class Outcome:
 
 
 def run_seed(seed: int) -> Outcome:
-    """All histories of a seed: power cuts, then failing calls, for some then threads."""
+    """Run all histories of a seed: power cuts, then failing calls, and for some seeds a threaded run."""
     explorer = Explorer(seed, text_share=TEXT_SHARE)
     explorer.run()
     failing = FailingCalls(seed, text_share=TEXT_SHARE)
@@ -55,7 +55,7 @@ def run_seed(seed: int) -> Outcome:
 
 
 def prepare() -> None:
-    """In each process that runs histories, once."""
+    """Shrink the limits and disable garbage collection. Call once in each process that runs histories."""
     shrink_limits()
     gc.disable()
 
@@ -66,7 +66,7 @@ def prepare_worker(main_process_id: int) -> None:
 
 
 def outcomes(processes: int, first: int) -> Iterator[Outcome]:
-    """Of this seed, the next, … for ever, in order; a dead worker ends it."""
+    """Yield the outcomes of consecutive seeds from ``first`` on, indefinitely, or until a worker dies."""
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(["tests.crash.workers"])
     with ProcessPoolExecutor(
@@ -96,7 +96,10 @@ def _hunt_alone(index: int, histories_max: int, answer: Connection) -> None:
 
 
 def hunt_all(processes: int, histories_max: int) -> Iterator[tuple[str, int]]:
-    """(name, histories until it was caught or 0) of each mutant. A process of its own each: some crash libraries."""
+    """Yield each mutant's name and the histories needed to catch it, or 0.
+
+    Each gets its own process, as some crash libraries.
+    """
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(["tests.crash.workers"])
     running: list[tuple[int, multiprocessing.process.BaseProcess, Connection]] = []
@@ -113,6 +116,6 @@ def hunt_all(processes: int, histories_max: int) -> Iterator[tuple[str, int]]:
         try:
             caught = receiver.recv()
         except EOFError:
-            caught = 1  # The process died of it, which nobody would overlook.
+            caught = 1  # The mutant crashed the process, which counts as caught.
         process.join()
         yield MUTANTS[index].name, caught

@@ -1,4 +1,4 @@
-"""Tables, batches and shards for the tests of storage."""
+"""Builds tables, batches and shards for the storage tests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ COLUMNS: tuple[tuple[str, DataType], ...] = (("n", BIGINT), ("t", TEXT))
 
 
 def table(columns: Sequence[tuple[str, DataType]] = COLUMNS, **extra: Any) -> TableDefinition:
-    """A table whose columns have the oids 1, 2, …"""
+    """Return a table definition whose columns have the oids 1, 2, …"""
     return TableDefinition(
         name=RelationName("doc", "t"),
         uuid="table-1",
@@ -52,7 +52,7 @@ def insert(
     primary_term: int = 1,
     expected: Sequence[tuple[int, int] | None] | None = None,
 ) -> WriteBatch:
-    """Half of the single rows, by their ids, go in as plain rows: what holds must hold for both."""
+    """Return a write batch. Half of all single rows, chosen by id, are tuple rows, so that tests cover both forms."""
     written: pa.RecordBatch | PlainRow = rows(list(values.values()))
     if len(values) == 1 and zlib.crc32(next(iter(values)).encode()) & 1:
         written = PlainRow(_SCHEMA, next(iter(values.values())))
@@ -89,12 +89,12 @@ def open_shard(
         following=following,
     )
     if files is not None:
-        # The names above the copy's directory are the store's to make durable.
+        # Normally the store syncs the directories above the copy.
         for above in directory.parents:
             disk.sync_directory(above)
     return shard
 
 
 def scanned(shard: Shard, sources: Sequence[str] = ("_id", "c1", "c2")) -> list[tuple[Any, ...]]:
-    """Rows of a scan, in its order."""
+    """Return the rows of a scan as tuples, in scan order."""
     return [tuple(row.values()) for batch in shard.scan(sources) for row in batch.to_pylist()]

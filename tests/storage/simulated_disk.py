@@ -1,9 +1,8 @@
-"""A disk that can lose power: every call may be the last one.
+"""Simulates a disk that can lose power at any call.
 
-What survives a power cut: contents that were synced; of the rest any subset of 512-byte sectors of what was written
-since; of the changes of a directory since its last sync any prefix. Faults can also be planted: the n-th sync fails; the
-disk is full above a number of bytes, then a write leaves what fitted.
-Files and directories are one flat namespace of paths.
+A power cut keeps all synced contents, any subset of the 512-byte sectors written since, and any prefix of each
+directory's unsynced changes. Faults can be injected too: the n-th sync fails, or the disk is full above a quota and a
+write stores only what fits. Files and directories share one flat namespace of paths.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ SECTOR = 512
 
 
 class PowerCut(Exception):
-    """The machine is off; nothing the program does after it counts."""
+    """The machine has lost power. Nothing that the program does afterwards has any effect."""
 
 
 class Inode:
@@ -86,20 +85,20 @@ def parent(path: str) -> str:
 
 class SimulatedDisk:
     def __init__(self) -> None:
-        #: Path → inode (None: a directory), as programs see it and as it is durable.
+        #: The inode of each path (None for a directory), as programs see it and as it is durable.
         self._names: dict[str, Inode | None] = {}
         self._durable: dict[str, Inode | None] = {}
-        #: Changes of names since, in order: (path, inode or None, is_removed).
+        #: The unsynced name changes in order, as (path, inode or None, is_removed).
         self._pending: list[tuple[str, Inode | None, bool]] = []
         self.calls = 0
         self.cut_at: int | None = None
         self.syncs = 0
         self.failing_sync: int | None = None
-        #: Bytes of all files, reserved ones too; None: there is always room.
+        #: The limit on the total size of all files, including preallocated space, or None for no limit.
         self.quota: int | None = None
-        #: Quotas of users do not show in the free space of a disk.
+        #: False simulates a user quota, which does not show in the disk's free space.
         self.is_quota_shown = True
-        #: Bytes of the whole disk, as it says.
+        #: The total size that the disk reports.
         self.total = 1 << 20
 
     def used(self) -> int:
@@ -114,7 +113,7 @@ class SimulatedDisk:
             raise PowerCut
 
     def power_cut(self, chance: random.Random) -> None:
-        """Become what the next start finds."""
+        """Simulate a power cut by dropping a random part of the unsynced changes."""
         by_directory: dict[str, list[tuple[str, Inode | None, bool]]] = {}
         for change in self._pending:
             by_directory.setdefault(parent(change[0]), []).append(change)
@@ -135,7 +134,7 @@ class SimulatedDisk:
 
     @staticmethod
     def _settle(inode: Inode, chance: random.Random) -> None:
-        """Each sector written since the last sync reached the disk or did not."""
+        """Keep or lose each sector written since the last sync at random."""
         new = bytearray(inode.disk)
         for sector in sorted(inode.dirty):
             if chance.random() < 0.5:
@@ -221,7 +220,7 @@ class SimulatedDisk:
         return (self.room() if self.is_quota_shown else 1 << 60), self.total
 
     def begin_writing(self, path: Path) -> None:
-        """What was not synced survives or not, as before."""
+        """Do nothing: starting write-back guarantees nothing about what survives."""
 
     def rename(self, source: Path, target: Path) -> None:
         self.tick()

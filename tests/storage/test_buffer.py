@@ -1,4 +1,4 @@
-"""The write buffer against a dict, with big and small batches of the same ids mixed."""
+"""Compares the write buffer with a dict, mixing large and small batches of the same ids."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cratepy.storage.ids import IdArray
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_an_id_is_found_at_its_newest_row_whatever_came_in_which_batch(seed: int) -> None:
+def test_an_id_maps_to_its_newest_row_across_batches_of_any_size(seed: int) -> None:
     chance = random.Random(seed)
     buffer, model, all_ids = WriteBuffer(), {}, []
     changes: dict[str, int] = {}

@@ -1,4 +1,4 @@
-"""The vectorised hash is xxh3-64, byte for byte of every length's way."""
+"""Checks that the vectorized hash equals xxh3-64 for every length range."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from cratepy.storage.hashing import hash_id, hash_ids
 
 
 @pytest.mark.parametrize("length", [*range(140), 200, 240, 241, 1_000])
-def test_texts_of_one_length_hash_as_one_by_one(length: int) -> None:
+def test_strings_of_equal_length_hash_the_same_as_with_xxhash(length: int) -> None:
     chance = random.Random(length)
     texts = ["".join(chance.choice("abcxyz0189-_") for _ in range(length)) for _ in range(9)]
     assert hash_array(pa.array(texts, pa.string())).tolist() == [xxhash.xxh3_64_intdigest(t.encode()) for t in texts]
 
 
-def test_mixed_lengths_slices_and_more_than_a_slice_of_rows_hash_as_one_by_one() -> None:
+def test_mixed_lengths_slices_and_large_arrays_hash_the_same_as_single_strings() -> None:
     chance = random.Random(7)
     texts = ["é" * chance.randrange(90) + str(i) for i in range(20_000)]
     array = pa.array(texts, pa.string())
@@ -30,5 +30,5 @@ def test_mixed_lengths_slices_and_more_than_a_slice_of_rows_hash_as_one_by_one()
     assert hash_ids(texts).tolist() == expected
 
 
-def test_no_texts_have_no_hashes() -> None:
+def test_an_empty_array_has_no_hashes() -> None:
     assert hash_array(pa.array([], pa.string())).tolist() == []

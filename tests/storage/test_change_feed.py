@@ -1,4 +1,4 @@
-"""Whoever applies the pages of a shard's changes has its rows, whatever happens to the shard between two pages."""
+"""Checks that applying the pages of a change feed reproduces the shard's rows, whatever happens between pages."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ALL = HashRange(4, 0, 4)
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_pages_add_up_to_the_rows_of_a_range(tmp_path, monkeypatch, seed):
+def test_applying_all_pages_reproduces_the_rows_of_a_hash_range(tmp_path, monkeypatch, seed):
     chance = random.Random(seed)
     monkeypatch.setattr(limits, "CHANGE_PAGE_ROWS", chance.choice((2, 50)))
     monkeypatch.setattr(limits, "CHANGE_PAGE_BYTES", chance.choice((100, 10_000)))
@@ -54,7 +54,7 @@ def test_pages_add_up_to_the_rows_of_a_range(tmp_path, monkeypatch, seed):
                 shard.close()
                 shard = open_shard(tmp_path, definition=definition, create=False, primary_term=1)
             case "b":
-                del cursors[max(1, len(cursors) - 3) :]  # Another primary goes on from an older checkpoint.
+                del cursors[max(1, len(cursors) - 3) :]  # A new primary resumes from an older checkpoint.
     while not pull():
         pass
     assert mirror == {
@@ -75,7 +75,7 @@ def test_a_cursor_is_refused_by_a_copy_with_another_history(tmp_path):
 
 
 @pytest.mark.parametrize("row_id", ["a", "d"], ids=["plain row", "batch"])
-def test_a_sealed_shard_takes_no_write(tmp_path, row_id):
+def test_a_sealed_shard_refuses_writes(tmp_path, row_id):
     shard = open_shard(tmp_path, definition=table(resize=Resize(mirror_uuid="m", shards=2, started_ms=0, step=1)))
     with pytest.raises(StaleRouting):
         shard.write(insert({row_id: (1, "")}))
@@ -83,7 +83,7 @@ def test_a_sealed_shard_takes_no_write(tmp_path, row_id):
     assert not shard.write(insert({row_id: (1, "")})).failures
 
 
-def test_mirrored_rows_keep_their_versions_and_are_refused_when_users_write(tmp_path):
+def test_mirrored_rows_keep_their_versions_and_are_refused_once_the_table_is_not_a_mirror(tmp_path):
     def mirrored(versions):
         values = rows([(1, ""), (2, "")])
         return WriteBatch(kind="index", ids="ab", rows=values, primary_term=1, is_mirrored=True, versions=versions)

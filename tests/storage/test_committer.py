@@ -1,4 +1,4 @@
-"""Whoever waits for a disk gets an answer, whatever goes wrong with a shard."""
+"""Checks that every durability waiter gets a reply, whatever goes wrong with a shard."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cratepy.storage.committer import Committer
 
 
 class _Shard:
-    """A translog that syncs as far as it is told to, or raises."""
+    """A fake shard whose sync reaches a fixed position or raises."""
 
     def __init__(self, syncs_up_to: int, raises: Exception | None = None) -> None:
         self.synced_position = 0
@@ -33,7 +33,9 @@ class _Shard:
         (_Shard(3), ShardFailed),  # less than was written
     ],
 )
-def test_the_writers_of_a_broken_shard_are_told_and_the_others_go_on(broken: Any, expected: type[Exception]) -> None:
+def test_waiters_of_a_broken_shard_get_its_error_and_other_shards_still_commit(
+    broken: Any, expected: type[Exception]
+) -> None:
     committer, answers = Committer(), queue.SimpleQueue[BaseException | None]()
     committer.wait(broken, 5, answers.put)
     assert isinstance(answers.get(timeout=10), expected)

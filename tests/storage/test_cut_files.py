@@ -1,4 +1,4 @@
-"""A file that somebody cuts while it is mapped fails its copy by name; to read the map would end the process."""
+"""Checks that truncating a mapped file fails its copy with the file's name, instead of killing the process on read."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ READS: dict[str, Callable[[Shard], object]] = {
 
 @pytest.mark.parametrize("file", [COLUMNS, IDS])
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
-def test_a_cut_file_fails_its_copy_only(tmp_path: Path, read: Callable[[Shard], object], file: str) -> None:
+def test_a_truncated_file_fails_only_its_own_copy(tmp_path: Path, read: Callable[[Shard], object], file: str) -> None:
     clock = FakeClock()
     shards = [open_shard(tmp_path / name, clock=clock) for name in "ab"]
     for shard in shards:
@@ -45,8 +45,8 @@ def test_a_cut_file_fails_its_copy_only(tmp_path: Path, read: Callable[[Shard], 
         shard.close()
 
 
-def test_rows_are_counted_without_a_look_at_files(tmp_path: Path) -> None:
-    """The event loop counts those of a thousand copies every second."""
+def test_row_count_does_not_touch_any_file(tmp_path: Path) -> None:
+    """The event loop counts the rows of up to a thousand copies every second."""
 
     class Watched(RealFileSystem):
         looks = 0

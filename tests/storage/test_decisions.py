@@ -1,4 +1,4 @@
-"""Big batches decide on all rows together, small ones row by row: what becomes of a row is the same."""
+"""Checks that large batches, decided with array operations, have the same outcome as small ones, decided row by row."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.storage.shards import open_shard, rows, scanned
 
 KINDS: tuple[Literal["insert", "index", "delete"], ...] = ("insert", "index", "delete")
 SYSTEM = ("_id", "_seq_no", "_primary_term", "_version", "c1")
-#: A batch of more ids is decided on as a whole.
+#: The size of the batches that are decided row by row.
 SMALL = 50
 
 
@@ -32,7 +32,7 @@ def write(
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_batches_of_any_size_end_the_same(tmp_path: Path, seed: int) -> None:
+def test_large_and_small_batches_give_the_same_results(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     whole, parts = open_shard(tmp_path / "whole"), open_shard(tmp_path / "parts")
     names = [f"id{i}" for i in range(900)]

@@ -1,7 +1,7 @@
-"""A full disk refuses and waits; it loses nothing, and work goes on when there is space again.
+"""Checks that a full disk refuses or defers work, loses nothing, and that work resumes when there is space again.
 
-Method: a simulated disk with a quota of bytes, where a write leaves what fitted; and a real tmpfs of a megabyte, if the
-machine lets one be mounted. What a copy must never do: answer a write it does not keep, or fail for good.
+The tests use a simulated disk with a quota, and a small real tmpfs if one can be mounted. A copy must never acknowledge
+a write that it does not keep, or fail permanently.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from tests.storage.text.texts import fulltext
 DIRECTORY = Path("/data/indices/table-1/0/copy-1")
 
 
-def test_no_space_may_be_tried_again_but_a_failed_sync_never() -> None:
+def test_a_full_disk_is_retryable_but_a_failed_sync_is_not() -> None:
     assert all(is_disk_full(OSError(number, "")) for number in (27, 28, 122))
     assert not is_disk_full(OSError(5, ""))
     assert not is_disk_full(SyncFailed(28, ""))
     assert (CLIENT_ERRORS["DiskFull"].code, CLIENT_ERRORS["DiskFull"].sqlstate) == (4030, "53100")
 
 
-def test_a_write_without_space_is_refused_as_if_it_had_never_come() -> None:
+def test_a_write_to_a_full_disk_is_refused_without_side_effects() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     shard.write(insert({"a": (1, "x")}))
@@ -58,7 +58,7 @@ def test_a_write_without_space_is_refused_as_if_it_had_never_come() -> None:
     assert scanned(again) == [("a", 1, "x"), ("b", 3, "y")]
 
 
-def test_a_flush_frees_the_space_that_the_log_takes() -> None:
+def test_a_flush_frees_the_space_of_the_translog() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     for number in range(50):
@@ -72,7 +72,7 @@ def test_a_flush_frees_the_space_that_the_log_takes() -> None:
     shard.write(big)
 
 
-def test_reads_and_gets_go_on_while_a_refresh_finds_no_space() -> None:
+def test_scans_and_gets_keep_working_while_a_refresh_finds_the_disk_full() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     shard.write(insert({f"k{i}": (i, "x" * 50) for i in range(50)}))
@@ -89,7 +89,7 @@ def test_reads_and_gets_go_on_while_a_refresh_finds_no_space() -> None:
         assert disk.names(DIRECTORY) == names, "half-written files are removed"
         assert shard.row_count() == 50
         assert shard.get(["new", "k0", "k1"], ["c1"]) == [(50,), None, (1,)]
-    # What the translog has space for is still written, on top of the rows that wait.
+    # Writes that fit in the translog still succeed, on top of the rows that await a refresh.
     disk.quota = disk.used() + 2_000
     shard.write(insert({"new": (51, "z"), "k1": (-1, "")}, kind="index"))
     disk.quota = disk.used() + 100
@@ -118,7 +118,7 @@ def test_a_write_is_not_refused_because_its_refresh_finds_no_space() -> None:
     assert shard.get(["a", "b", "c"], ["c1"]) == [(1,), (2,), (3,)]
 
 
-def test_a_merge_without_space_leaves_what_there_was() -> None:
+def test_a_merge_on_a_full_disk_leaves_the_segments_unchanged() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     for number in range(limits.MERGE_SEGMENTS):
@@ -144,10 +144,10 @@ def test_a_merge_leaves_the_space_that_a_refresh_needs() -> None:
         shard.refresh()
     shard.flush()
     shard.write(insert({"new": (-1, "y" * 300_000)}))
-    # A merge would fit, and nothing else after it.
+    # There is space for a merge but for nothing after it.
     disk.quota = disk.used() + (limits.MERGE_SEGMENTS + 1) * 100_000
     assert not shard.merge()
-    with pytest.raises(DiskFull, match=r"to join segments of shard 0 .* bytes more have to be free"):
+    with pytest.raises(DiskFull, match=r"merging the segments of shard 0 .* more bytes of free disk"):
         shard.optimize(max_num_segments=1, flush=False)
     assert shard.failure is None
     assert not shard.is_put_off
@@ -159,8 +159,8 @@ def test_a_merge_leaves_the_space_that_a_refresh_needs() -> None:
     assert shard.segment_count < limits.MERGE_SEGMENTS
 
 
-def test_small_segments_are_joined_on_a_nearly_full_disk() -> None:
-    """Else refreshes would leave thousands of them."""
+def test_small_segments_are_merged_on_a_nearly_full_disk() -> None:
+    """Otherwise refreshes would leave thousands of them."""
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     for number in range(limits.MERGE_SEGMENTS):
@@ -171,7 +171,7 @@ def test_small_segments_are_joined_on_a_nearly_full_disk() -> None:
     assert shard.segment_count == 1
 
 
-def test_a_merge_of_texts_needs_space_for_the_index_that_is_built_beside_it() -> None:
+def test_a_merge_with_a_text_index_needs_extra_space_to_build_the_index() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk, definition=fulltext())
     for number in range(limits.MERGE_SEGMENTS):
@@ -184,7 +184,7 @@ def test_a_merge_of_texts_needs_space_for_the_index_that_is_built_beside_it() ->
     assert shard.merge()
 
 
-def test_a_segment_without_rows_goes_although_there_is_no_space() -> None:
+def test_a_fully_deleted_segment_is_removed_even_on_a_full_disk() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     shard.write(insert({"a": (1, "x")}))
@@ -196,7 +196,7 @@ def test_a_segment_without_rows_goes_although_there_is_no_space() -> None:
     assert shard.segment_count == 0
 
 
-def test_a_shard_opens_and_answers_although_there_is_no_space_for_its_rows() -> None:
+def test_a_shard_opens_and_serves_gets_on_a_full_disk() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     shard.write(insert({f"k{i}": (i, "x" * 50) for i in range(50)}))
@@ -209,7 +209,7 @@ def test_a_shard_opens_and_answers_although_there_is_no_space_for_its_rows() -> 
     assert again.row_count() == 50
 
 
-def test_big_batches_of_the_log_are_found_by_id_although_there_is_no_space_for_their_rows() -> None:
+def test_replayed_large_batches_are_found_by_id_on_a_full_disk() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     shard.write(insert({f"k{i}": (i, "") for i in range(1_000)}))
@@ -232,7 +232,7 @@ def test_big_batches_of_the_log_are_found_by_id_although_there_is_no_space_for_t
     assert again.row_count() == 3_000
 
 
-def test_a_sync_that_finds_no_space_fails_the_copy_for_good(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sync_that_finds_the_disk_full_fails_the_copy_permanently(monkeypatch: pytest.MonkeyPatch) -> None:
     from tests.storage.simulated_disk import SimulatedFile
 
     disk = SimulatedDisk()
@@ -253,7 +253,7 @@ def test_a_sync_that_finds_no_space_fails_the_copy_for_good(monkeypatch: pytest.
 
 
 def _work(shard: Shard, now: dict[str, int], chance: random.Random, steps: int) -> int:
-    """Writes that are refused change nothing; returns how many were."""
+    """Run random steps, checking that refused ones change nothing. Return how many were refused."""
     refused = 0
     for _ in range(steps):
         key = f"k{chance.randrange(30)}"
@@ -284,7 +284,9 @@ def _work(shard: Shard, now: dict[str, int], chance: random.Random, steps: int) 
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_whatever_is_refused_nothing_else_is_lost(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_work_on_a_repeatedly_full_disk_loses_no_accepted_write(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "MERGE_SEGMENTS", 3)
     monkeypatch.setattr(limits, "TRANSLOG_RESERVE_BYTES_MIN", 1_000)
     chance = random.Random(seed)

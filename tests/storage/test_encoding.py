@@ -1,4 +1,4 @@
-"""What is encoded is decoded, as an array, as views and cell by cell; and it is small."""
+"""Checks that encoded columns decode correctly as arrays, as views and cell by cell, and that they are small."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def encoded(array: pa.Array, **how: Any) -> tuple[Piece, bytes]:
 
 
 def check(array: pa.Array, data_type: DataType, **how: Any) -> tuple[Piece, bytes]:
-    """Every way of reading gives what was written."""
+    """Encode an array and check that every way of reading it returns the original values."""
     piece, data = encoded(array, **how)
     buffer, rows = pa.py_buffer(data), len(array)
     back = decode(piece, buffer, rows, array.type)
@@ -64,7 +64,7 @@ def check(array: pa.Array, data_type: DataType, **how: Any) -> tuple[Piece, byte
 
 
 def bits(array: pa.Array) -> Any:
-    """Values that tell −0.0 from 0.0 and are equal to themselves as NaN."""
+    """Return the values in a form that distinguishes −0.0 from 0.0 and makes NaN equal to itself."""
     if pa.types.is_floating(array.type):
         return [None if value is None else struct.pack("<d", value) for value in array.to_pylist()]
     if pa.types.is_timestamp(array.type):
@@ -93,7 +93,7 @@ INTEGERS = {
 
 @pytest.mark.parametrize("name", INTEGERS)
 @pytest.mark.parametrize("nulls", [0, 1, 3])
-def test_integers_come_back(name: str, nulls: int) -> None:
+def test_integers_round_trip(name: str, nulls: int) -> None:
     values: list[int | None] = list(INTEGERS[name])
     for row in range(nulls):
         values[row * 7 % len(values)] = None
@@ -102,7 +102,7 @@ def test_integers_come_back(name: str, nulls: int) -> None:
 
 
 @pytest.mark.parametrize(("data_type", "low", "high"), [(BYTE, -128, 127), (SMALLINT, -(2**15), 2**15 - 1), (INTEGER, -(2**31), 2**31 - 1)])  # fmt: skip
-def test_narrow_integers_come_back(data_type: DataType, low: int, high: int) -> None:
+def test_narrow_integers_round_trip(data_type: DataType, low: int, high: int) -> None:
     chance = random.Random(1)
     for values in (
         [low, high] * 50,
@@ -115,7 +115,7 @@ def test_narrow_integers_come_back(data_type: DataType, low: int, high: int) -> 
         check(pa.array(values, stored_type(data_type)), data_type)
 
 
-def test_random_integers_come_back() -> None:
+def test_random_integers_round_trip() -> None:
     chance = random.Random(2)
     for _ in range(200):
         rows, low, span = chance.choice((1, 2, 63, 64, 65, 128, 129, 500)), chance.randint(-(2**62), 2**62), chance.choice((0, 1, 255, 256, 65535, 65536, 2**32 - 1, 2**32, 2**61))  # fmt: skip
@@ -133,28 +133,28 @@ FLOATS: list[float | None] = [0.0, -0.0, math.nan, math.inf, -math.inf, 5e-324, 
 
 @pytest.mark.parametrize("rows", [1, 5, 9, 300])
 @pytest.mark.parametrize("data_type", [REAL, DOUBLE])
-def test_floats_come_back_to_the_bit(rows: int, data_type: DataType) -> None:
+def test_floats_round_trip_bit_for_bit(rows: int, data_type: DataType) -> None:
     check(pa.array((FLOATS * 40)[:rows], stored_type(data_type)), data_type)
     check(pa.array([random.Random(3).random() for _ in range(rows)], stored_type(data_type)), data_type)
     check(pa.array([-0.0] * rows, stored_type(data_type)), data_type)
 
 
 @pytest.mark.parametrize("values", [[True] * 70, [False], [True, False] * 9, [None, True], [None] * 3, [None, False, True]])  # fmt: skip
-def test_booleans_come_back(values: list[bool | None]) -> None:
+def test_booleans_round_trip(values: list[bool | None]) -> None:
     check(pa.array(values, pa.bool_()), BOOLEAN)
 
 
 @pytest.mark.parametrize("first", [0, 3, 8])
 @pytest.mark.parametrize("rows", [61, 64])
 @pytest.mark.parametrize("has_nulls", [False, True])
-def test_a_slice_of_booleans_is_encoded_as_what_it_shows(first: int, rows: int, has_nulls: bool) -> None:
+def test_a_sliced_boolean_array_round_trips(first: int, rows: int, has_nulls: bool) -> None:
     chance = random.Random(first)
     values = [chance.choice([True, False, None] if has_nulls else [True, False]) for _ in range(100)]
     check(pa.array(values, pa.bool_()).slice(first, rows), BOOLEAN)
 
 
 @pytest.mark.parametrize("data_type", [SMALLINT, INTEGER])
-def test_narrow_integers_that_rise_from_group_to_group_come_back(data_type: DataType) -> None:
+def test_narrow_integers_with_a_base_per_group_round_trip(data_type: DataType) -> None:
     highest = 2**15 - 1 if data_type is SMALLINT else 2**31 - 1
     values = [-highest - 1 + (i // 64) * (highest // 4) + i * 7 % 64 for i in range(512)]
     piece, _ = check(to_arrow(values, data_type), data_type)
@@ -177,12 +177,12 @@ TEXTS: dict[str, list[str | None]] = {
 
 
 @pytest.mark.parametrize("name", TEXTS)
-def test_texts_come_back(name: str) -> None:
+def test_strings_round_trip(name: str) -> None:
     check(pa.array(TEXTS[name], pa.string()), TEXT)
     check(pa.array([*TEXTS[name], None], pa.string()), TEXT)
 
 
-def test_a_slice_is_encoded_as_what_it_shows() -> None:
+def test_sliced_arrays_round_trip() -> None:
     for name in TEXTS:
         check(pa.array([None, "left out", *TEXTS[name], "left out"], pa.string()).slice(1, len(TEXTS[name])), TEXT)
     check(pa.array([1, None, 3, 4, None, 6]).slice(1, 4), BIGINT)
@@ -202,7 +202,7 @@ def test_a_slice_is_encoded_as_what_it_shows() -> None:
     ],
 )
 @pytest.mark.parametrize("times", [1, 40])
-def test_other_types_come_back(data_type: DataType, values: list[Any], times: int) -> None:
+def test_other_types_round_trip(data_type: DataType, values: list[Any], times: int) -> None:
     check(to_arrow(values * times, data_type, at_rest=True), data_type)
 
 
@@ -213,7 +213,7 @@ def test_generated_ids_take_two_bytes() -> None:
     assert len(data) < 2 * len(ids[::3])
 
 
-def test_generated_ids_of_several_processes_come_back() -> None:
+def test_generated_ids_from_several_processes_round_trip() -> None:
     makers = [IdMaker(FakeClock(seed=seed)) for seed in range(3)]
     ids = [made for _ in range(20) for maker in makers for made in maker.take(50)]
     piece, _ = check(pa.array(ids), TEXT, is_id=True)
@@ -221,7 +221,7 @@ def test_generated_ids_of_several_processes_come_back() -> None:
 
 
 @pytest.mark.parametrize("last", ["", "x" * 20, "ä" * 10, "a" * 19 + "=", "a" * 21])
-def test_ids_among_which_one_looks_different_come_back(last: str) -> None:
+def test_generated_ids_mixed_with_another_kind_of_id_round_trip(last: str) -> None:
     check(pa.array([*IdMaker(FakeClock()).take(10), last]), TEXT, is_id=True)
 
 
@@ -234,14 +234,14 @@ def test_ids_among_which_one_looks_different_come_back(last: str) -> None:
         pa.array(["a", "", "1"]),
     ],
 )
-def test_ids_that_are_the_text_of_the_key_take_nothing(key: pa.Array) -> None:
+def test_ids_that_equal_the_key_as_a_string_take_no_space(key: pa.Array) -> None:
     whole = key.view(pa.int64()) if pa.types.is_timestamp(key.type) else key
     piece, data = encoded(whole.cast(pa.string()), is_id=True, key=("c1", key))
     assert (piece.encoding, piece.source, data) == (Encoding.SAME, "c1", b"")
 
 
 @pytest.mark.parametrize(("ids", "key"), [(["1", "3"], [1, 2]), (["01"], [1]), (["+1"], [1]), (["1"], [None]), (["a"], [1]), (["٣"], [3])])  # fmt: skip
-def test_ids_that_are_not_the_text_of_the_key_are_kept(ids: list[str], key: list[int | None]) -> None:
+def test_ids_that_differ_from_the_key_as_a_string_are_stored(ids: list[str], key: list[int | None]) -> None:
     check(pa.array(ids), TEXT, is_id=True, key=("c1", pa.array(key, pa.int64())))
 
 
@@ -257,7 +257,9 @@ def test_ids_that_are_not_the_text_of_the_key_are_kept(ids: list[str], key: list
         (np.random.default_rng(1).integers(-(2**62), 2**62, 65_536), Encoding.PLAIN, 8 * 65_536),
     ],
 )
-def test_numbers_are_as_small_as_they_can_be_read(values: np.ndarray, encoding: Encoding, bytes_max: int) -> None:
+def test_numbers_get_the_smallest_encoding_with_random_access(
+    values: np.ndarray, encoding: Encoding, bytes_max: int
+) -> None:
     piece, data = encoded(pa.array(values))
     assert piece.encoding is encoding
     assert len(data) <= bytes_max

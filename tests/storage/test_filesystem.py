@@ -1,4 +1,4 @@
-"""The operating system's files: big ones are freed behind the back of whoever removes them, and nothing else changes."""
+"""Tests the real file system: freeing large files in the background, preallocation, and running out of descriptors."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BIG = 5 * limits.MIB
 
 
 def _descriptors_of(path: Path) -> list[str]:
-    """What of a file, which may be removed, is open in this process."""
+    """Return this process's open descriptors for a path, even if the file was unlinked."""
     found = []
     for name in os.listdir("/proc/self/fd"):
         try:
@@ -40,7 +40,7 @@ def _descriptors_of(path: Path) -> list[str]:
     return found
 
 
-def test_a_removed_big_file_is_gone_at_once_and_let_go_of_soon(tmp_path: Path) -> None:
+def test_an_unlinked_large_file_disappears_immediately_and_is_closed_in_the_background(tmp_path: Path) -> None:
     path = tmp_path / "big"
     path.write_bytes(bytes(BIG))
     files = RealFileSystem()
@@ -53,7 +53,7 @@ def test_a_removed_big_file_is_gone_at_once_and_let_go_of_soon(tmp_path: Path) -
     assert not any(mapped.slice(BIG - 10).to_pybytes())
 
 
-def test_a_removed_tree_is_gone_at_once(tmp_path: Path) -> None:
+def test_a_removed_tree_disappears_immediately(tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     (tree / "inner").mkdir(parents=True)
     (tree / "small").write_bytes(b"small")
@@ -62,17 +62,17 @@ def test_a_removed_tree_is_gone_at_once(tmp_path: Path) -> None:
     files = RealFileSystem()
     files.remove_tree(tree)
     assert files.names(tmp_path) == []
-    files.remove_tree(tree)  # gone already is fine
+    files.remove_tree(tree)  # removing it again is not an error
     background_files.file_work.wait()
     assert _descriptors_of(tree) == []
 
 
-def test_a_file_that_is_not_there_cannot_be_removed(tmp_path: Path) -> None:
+def test_unlinking_a_missing_file_raises(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         RealFileSystem().unlink(tmp_path / "nothing")
 
 
-def test_a_file_that_is_being_written_is_synced_as_ever(tmp_path: Path) -> None:
+def test_a_file_can_be_written_and_synced_after_write_back_was_started(tmp_path: Path) -> None:
     path = tmp_path / "file"
     files = RealFileSystem()
     file = files.create(path)
@@ -86,10 +86,12 @@ def test_a_file_that_is_being_written_is_synced_as_ever(tmp_path: Path) -> None:
     assert _descriptors_of(path) == []
 
 
-def test_more_errands_than_may_wait_are_run_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_descriptors_are_closed_immediately_when_the_queue_is_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "FILE_ERRANDS_MAX", 1)
     file_work = BackgroundFiles()
-    # The thread is not started: nothing is worked off.
+    # The thread never starts, so the queue stays full.
     monkeypatch.setattr(threading.Thread, "start", lambda thread: None)
     paths = [tmp_path / "first", tmp_path / "second"]
     for path in paths:
@@ -100,8 +102,8 @@ def test_more_errands_than_may_wait_are_run_at_once(tmp_path: Path, monkeypatch:
     os.close(int(_descriptors_of(paths[0])[0]))
 
 
-def test_what_a_full_disk_gave_of_a_reservation_is_given_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """ext4 keeps what it could allocate before it found no more: all that was free, which refreshes and other logs need."""
+def test_a_partial_preallocation_on_a_full_disk_is_released(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A failed fallocate on ext4 keeps all the free space it found, which refreshes and other translogs need."""
 
     def in_part(descriptor: int, size: int) -> bool:
         os.ftruncate(descriptor, size // 2)
@@ -118,12 +120,12 @@ def test_what_a_full_disk_gave_of_a_reservation_is_given_back(tmp_path: Path, mo
     file.close()
 
 
-# --- file systems that cannot reserve --------------------------------------------------------------------------------
+# --- file systems without fallocate ---
 
 
 @pytest.fixture
 def plain_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system that does not know fallocate: ramfs, or this one with a kernel that seems not to."""
+    """A file system without fallocate: a ramfs, or else the normal one with fallocate patched out."""
     path = tmp_path / "plain"
     path.mkdir()
     mount = ["mount", "-t", "ramfs", "ramfs", str(path)]
@@ -136,7 +138,7 @@ def plain_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "-l", str(path)], check=True)
 
 
-def test_space_that_cannot_be_reserved_is_taken_by_zeros_or_not_at_all(plain_disk: Path) -> None:
+def test_without_fallocate_space_is_reserved_only_by_writing_zeros(plain_disk: Path) -> None:
     files = RealFileSystem()
     path = plain_disk / "log"
     file = files.create(path)
@@ -152,7 +154,7 @@ def test_space_that_cannot_be_reserved_is_taken_by_zeros_or_not_at_all(plain_dis
     file.close()
 
 
-def test_a_cluster_state_and_a_shard_live_where_space_cannot_be_reserved(plain_disk: Path) -> None:
+def test_the_cluster_state_and_a_shard_work_without_fallocate(plain_disk: Path) -> None:
     (plain_disk / "state").mkdir()
     log = StateLog(plain_disk / "state", cluster_name="c")
     for version in range(1, 4):
@@ -173,7 +175,7 @@ def test_a_cluster_state_and_a_shard_live_where_space_cannot_be_reserved(plain_d
 
 
 @pytest.mark.parametrize("number", [errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL])
-def test_whatever_the_kernel_says_instead_of_reserving_is_no_error(
+def test_errors_that_mean_fallocate_is_unsupported_are_not_raised(
     number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unknown(*_: object) -> int:
@@ -192,7 +194,7 @@ def test_whatever_the_kernel_says_instead_of_reserving_is_no_error(
 
 @pytest.fixture
 def descriptors(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
-    """Let the next so many files that are opened find no descriptor."""
+    """A function that makes the next ``count`` attempts to open a file fail with EMFILE."""
     missing = 0
     monkeypatch.setattr(time, "sleep", lambda _: None)
 
@@ -216,7 +218,7 @@ def descriptors(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
     return take_away
 
 
-def test_a_file_waits_for_a_descriptor(tmp_path: Path, descriptors: Callable[[int], None]) -> None:
+def test_opening_a_file_waits_for_a_free_descriptor(tmp_path: Path, descriptors: Callable[[int], None]) -> None:
     files = RealFileSystem()
     path = tmp_path / "file"
 
@@ -239,7 +241,7 @@ def test_a_file_waits_for_a_descriptor(tmp_path: Path, descriptors: Callable[[in
         use()
 
 
-def test_a_shard_without_descriptors_refuses_and_waits_but_loses_nothing(
+def test_a_shard_without_free_descriptors_defers_maintenance_and_loses_nothing(
     tmp_path: Path, descriptors: Callable[[int], None]
 ) -> None:
     shard = open_shard(tmp_path / "shard", files=RealFileSystem())
@@ -264,7 +266,7 @@ def test_a_shard_without_descriptors_refuses_and_waits_but_loses_nothing(
     again.close()
 
 
-def test_a_cluster_state_goes_on_in_its_file_if_no_other_can_be_opened(
+def test_the_cluster_state_log_keeps_its_file_if_no_new_one_can_be_opened(
     tmp_path: Path, descriptors: Callable[[int], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "STATE_LOG_BYTES_MIN", 100)

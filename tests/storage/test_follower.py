@@ -1,4 +1,4 @@
-"""Copies that follow a primary's log have the same rows, show none that may be taken back, and lose none when another one leads."""
+"""Checks that replicas have their primary's rows, expose none that can be rolled back, and lose none in a failover."""
 
 from __future__ import annotations
 
@@ -53,15 +53,15 @@ def _write(shard: Shard, chance: random.Random, term: int = 1) -> None:
 
 
 def _next(reader: LogReader, size: int):
-    """What the driver does: from memory, else from the translogs."""
+    """Read as the replication driver does: from memory, or else from the translog files."""
     try:
         return reader.read_now(size)
     except HistoryTrimmed:
         return reader.read(size)
 
 
-def test_a_copy_that_leads_no_more_feeds_no_replica(tmp_path: Path) -> None:
-    """Whoever has just asked how far the replica is does not know yet."""
+def test_a_demoted_primary_refuses_to_create_a_log_reader(tmp_path: Path) -> None:
+    """A caller that has just asked for the replica's checkpoint does not know about the demotion yet."""
     primary = _primary(tmp_path)
     primary.replication.confirm_with(None)
     with pytest.raises(StaleRouting):
@@ -96,7 +96,7 @@ def test_a_replica_has_the_rows_of_its_primary(tmp_path: Path, seed: int) -> Non
 
 
 class _Copies:
-    """Three copies of a shard on three nodes, of which any may vanish and come back."""
+    """Three copies of a shard on three nodes, any of which can fail and return."""
 
     def __init__(self, path: Path, chance: random.Random) -> None:
         self.path, self.chance = path, chance
@@ -104,7 +104,7 @@ class _Copies:
         self.leader = 0
         self.open: dict[int, Shard] = {0: _primary(path / "0")}
         self.acked: dict[int, int] = {}
-        #: Term of every operation that was confirmed.
+        #: The primary term of every replicated operation.
         self.confirmed: list[int] = []
         for replica in (1, 2):
             self.join(replica)
@@ -146,7 +146,7 @@ class _Copies:
         confirmation.advance(reached)
 
     def fail_over(self) -> None:
-        """The primary's node is killed; what it has not synced may be there or not, here it is."""
+        """Kill the primary and promote a replica. Its unsynced operations could be lost; here they survive."""
         self.open.pop(self.leader).close()
         before, self.leader = self.leader, self.chance.choice(list(self.open))
         self.term += 1
@@ -159,7 +159,7 @@ class _Copies:
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_no_confirmed_operation_is_lost_whoever_leads(tmp_path: Path, seed: int) -> None:
+def test_no_replicated_operation_is_lost_in_a_failover(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     copies = _Copies(tmp_path, chance)
     for _ in range(60):
@@ -186,7 +186,7 @@ def test_no_confirmed_operation_is_lost_whoever_leads(tmp_path: Path, seed: int)
         assert _rows(copies.open[number]) == _rows(copies.primary)
 
 
-def test_what_is_not_confirmed_is_not_shown(tmp_path: Path) -> None:
+def test_a_replica_hides_operations_above_the_global_checkpoint(tmp_path: Path) -> None:
     primary, replica = _primary(tmp_path / "1"), _replica(tmp_path / "2")
     reader = primary.replication.log_reader(after=-1)
     primary.write(insert({"a": (1, "x")}))
@@ -197,7 +197,7 @@ def test_what_is_not_confirmed_is_not_shown(tmp_path: Path) -> None:
     assert _rows(replica) == _rows(primary)
 
 
-def test_a_primary_shows_nothing_that_its_copies_lack(tmp_path: Path) -> None:
+def test_a_primary_hides_operations_that_its_replicas_lack(tmp_path: Path) -> None:
     primary = _primary(tmp_path)
     primary.write(insert({"a": (1, "x")}))
     primary.sync()
@@ -216,7 +216,7 @@ def test_a_primary_shows_nothing_that_its_copies_lack(tmp_path: Path) -> None:
     assert [row[0] for row in _rows(primary)] == ["a", "b"]
 
 
-def test_frames_of_an_old_primary_or_out_of_order_are_refused(tmp_path: Path) -> None:
+def test_log_batches_from_an_old_primary_or_out_of_order_are_refused(tmp_path: Path) -> None:
     primary, replica = _primary(tmp_path / "1"), _replica(tmp_path / "2")
     reader = primary.replication.log_reader(after=-1)
     for name in "abc":
@@ -231,7 +231,7 @@ def test_frames_of_an_old_primary_or_out_of_order_are_refused(tmp_path: Path) ->
         replica.replication.take(first, primary_term=3, confirmed=-1)
 
 
-def test_only_a_copy_that_leads_is_written_to(tmp_path: Path) -> None:
+def test_only_a_primary_accepts_writes(tmp_path: Path) -> None:
     replica = _replica(tmp_path)
     with pytest.raises(StaleRouting):
         replica.write(insert({"a": (1, "x")}, primary_term=2))
@@ -244,7 +244,7 @@ def test_only_a_copy_that_leads_is_written_to(tmp_path: Path) -> None:
         replica.write(insert({"b": (1, "x")}, primary_term=2))
 
 
-def test_a_flush_keeps_what_is_not_confirmed(tmp_path: Path) -> None:
+def test_a_flush_on_a_replica_keeps_the_unapplied_operations(tmp_path: Path) -> None:
     primary, replica = _primary(tmp_path / "1"), _replica(tmp_path / "2")
     for name in "abc":
         primary.write(insert({name: (1, "x")}))
@@ -254,7 +254,7 @@ def test_a_flush_keeps_what_is_not_confirmed(tmp_path: Path) -> None:
     assert _rows(open_shard(tmp_path / "2", create=False)) == _rows(primary)
 
 
-def test_what_was_flushed_is_no_history_unless_it_is_held(tmp_path: Path) -> None:
+def test_flushed_operations_stay_readable_only_while_files_are_pinned(tmp_path: Path) -> None:
     primary = open_shard(tmp_path)
     core = primary._core
 
@@ -278,7 +278,7 @@ def test_what_was_flushed_is_no_history_unless_it_is_held(tmp_path: Path) -> Non
     assert (frame.first_seq_no, frame.last_seq_no) == (3, 3)
 
 
-def test_a_copy_that_has_done_what_its_primary_never_had_is_refused(tmp_path: Path) -> None:
+def test_a_copy_that_applied_operations_its_primary_lacks_has_diverged(tmp_path: Path) -> None:
     shard = open_shard(tmp_path)
     shard.write(insert({"a": (1, "x")}))
     shard.write(insert({"b": (1, "x")}))
@@ -289,7 +289,7 @@ def test_a_copy_that_has_done_what_its_primary_never_had_is_refused(tmp_path: Pa
     open_shard(tmp_path, following=Following(Lineage(((0, 1), (2, 2)), 5), 5), primary_term=2)
 
 
-def test_a_named_write_is_done_once_whoever_leads(tmp_path: Path) -> None:
+def test_a_retried_write_is_applied_once_across_a_failover(tmp_path: Path) -> None:
     primary, replica = _primary(tmp_path / "1"), _replica(tmp_path / "2")
     primary.write(insert({"a": (1, "x")}))
     named = replace(insert({"a": (2, "y"), "b": (3, "z"), "c": (4, "z")}), operation="op-1")
@@ -306,7 +306,7 @@ def test_a_named_write_is_done_once_whoever_leads(tmp_path: Path) -> None:
     assert not replica.replication.may_have_forgotten("op-2", since=0)
 
 
-def test_a_copy_with_older_rows_may_have_forgotten_a_write(tmp_path: Path) -> None:
+def test_a_copy_with_flushed_rows_may_have_forgotten_a_write(tmp_path: Path) -> None:
     shard = open_shard(tmp_path)
     shard.write(insert({"a": (1, "x")}))
     shard.close()
@@ -320,7 +320,7 @@ def test_a_copy_with_older_rows_may_have_forgotten_a_write(tmp_path: Path) -> No
     assert not again.replication.may_have_forgotten("op", since=101)
 
 
-def test_a_search_of_a_replica_sees_what_one_of_the_primary_has_seen(tmp_path: Path) -> None:
+def test_a_search_on_a_replica_sees_what_a_search_on_the_primary_has_seen(tmp_path: Path) -> None:
     primary, replica = _primary(tmp_path / "1"), _replica(tmp_path / "2")
     reader = primary.replication.log_reader(after=-1)
 
@@ -345,7 +345,7 @@ def test_a_search_of_a_replica_sees_what_one_of_the_primary_has_seen(tmp_path: P
     assert not replica.is_behind, "there was nothing to show"
 
 
-def test_what_was_found_when_a_primary_was_opened_is_settled_before_it_is_searched(tmp_path: Path) -> None:
+def test_operations_replayed_by_a_primary_are_in_doubt_until_replicated(tmp_path: Path) -> None:
     primary = _primary(tmp_path)
     primary.write(insert({"a": (1, "x")}))
     primary.close()
@@ -367,8 +367,8 @@ def test_what_was_found_when_a_primary_was_opened_is_settled_before_it_is_search
     assert open_shard(tmp_path, create=False, primary_term=4).replication.was_complete
 
 
-def test_a_copy_made_from_files_knows_what_is_not_confirmed(tmp_path: Path) -> None:
-    """After a full restart the files of a primary may hold operations that another complete copy lacks."""
+def test_a_copy_recovered_from_files_knows_which_operations_are_not_replicated(tmp_path: Path) -> None:
+    """After a full restart, a primary's files may hold operations that another in-sync copy lacks."""
     primary = open_shard(tmp_path)
     primary.write(insert({"a": (1, "x")}))
     primary.write(insert({"b": (1, "x")}))

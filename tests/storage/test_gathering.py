@@ -1,4 +1,4 @@
-"""Many rows at once give what the same rows give one by one, whatever type, encoding and NULLs a column has."""
+"""Checks that reading many rows at once equals reading them one by one, for any type, encoding and NULL pattern."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ COLUMNS: dict[str, tuple[DataType, Make]] = {
 
 @pytest.mark.parametrize("nulls", [0.0, 0.3])
 @pytest.mark.parametrize("codec", ["default", "best_compression"])
-def test_many_rows_are_read_as_single_ones(tmp_path: Path, codec: str, nulls: float) -> None:
+def test_bulk_reads_equal_single_row_reads(tmp_path: Path, codec: str, nulls: float) -> None:
     chance = random.Random(4)
     kinds = [data_type for data_type, _ in COLUMNS.values()]
     columns = [(f"n{place}", data_type) for place, data_type in enumerate(kinds)]

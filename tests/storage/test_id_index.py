@@ -1,4 +1,4 @@
-"""The table of hashes against a list of all pairs."""
+"""Compares the id hash table with a dict of all rows."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_every_row_is_found_by_its_hash_and_no_other() -> None:
         index.add(first, batch)
         for row, value in enumerate(batch.tolist(), first):
             hashes.setdefault(value, []).append(row)
-        first += len(batch) + chance.randrange(50)  # Rows that are in no big batch.
+        first += len(batch) + chance.randrange(50)  # Skip some rows, as small batches do.
     wanted = [*pool, *range(100)]
     places, rows = index.find_many(np.array(wanted, dtype=np.uint64))
     found: dict[int, list[int]] = {}
@@ -31,7 +31,7 @@ def test_every_row_is_found_by_its_hash_and_no_other() -> None:
         assert list(index.find(value)) == expected[::-1]
 
 
-def test_an_id_that_is_replaced_again_and_again_takes_one_slot() -> None:
+def test_an_id_that_is_replaced_repeatedly_uses_one_slot() -> None:
     index = IdIndex()
     hashes = np.arange(1_000, dtype=np.uint64) << np.uint64(54)
     for number in range(30):

@@ -1,4 +1,4 @@
-"""Arrays of ids: texts, hashes and numbers of the same ids, whole and in parts."""
+"""Checks that the strings, hashes and numbers of an id array agree, also for slices."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cratepy.storage.hashing import hash_id
 from cratepy.storage.ids import IdArray
 
 
-def test_an_array_is_the_sequence_it_was_made_of() -> None:
+def test_an_id_array_behaves_like_the_sequence_it_was_made_from() -> None:
     texts = ["b", "a", "", "ü" * 40, "b"]
     ids = IdArray.of(texts)
     assert list(ids) == texts
@@ -25,7 +25,7 @@ def test_an_array_is_the_sequence_it_was_made_of() -> None:
 
 
 @pytest.mark.parametrize(("texts", "has_repeats"), [(["a", "b"], False), (["a", "b", "a"], True), (["a"], False)])
-def test_repeats_are_seen(texts: list[str], has_repeats: bool) -> None:
+def test_repeated_ids_are_detected(texts: list[str], has_repeats: bool) -> None:
     assert IdArray.of(texts).has_repeats is has_repeats
 
 
@@ -44,10 +44,10 @@ def test_repeats_are_seen(texts: list[str], has_repeats: bool) -> None:
         (["²"], None),
     ],
 )
-def test_only_texts_that_an_integer_is_written_as_are_numbers(texts: list[str], numbers: list[int] | None) -> None:
+def test_only_canonical_integer_strings_are_parsed_as_numbers(texts: list[str], numbers: list[int] | None) -> None:
     found = IdArray.of(texts).numbers
     assert (None if found is None else found.tolist()) == numbers
 
 
-def test_no_ids_are_no_numbers_wrongly() -> None:
+def test_an_empty_id_array_has_no_hashes() -> None:
     assert len(IdArray(pa.array([], pa.string())).hashes) == 0

@@ -1,4 +1,4 @@
-"""Files of a copy that arrive from another node: whole, or not at all."""
+"""Checks that a copy received from another node is installed completely or not at all."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _send(shard: Shard, incoming: IncomingCopy, name: str) -> None:
         incoming.add(name, piece)
 
 
-def test_a_copy_made_of_files_has_all_rows_and_what_is_whole_is_not_asked_for_twice(tmp_path: Path) -> None:
+def test_a_received_copy_has_all_rows_and_intact_files_are_not_requested_again(tmp_path: Path) -> None:
     source, directory = _source(tmp_path / "1"), tmp_path / "2" / "copy-1"
     incoming = _incoming(source, directory)
     first, second, *rest = incoming.wanted()
@@ -47,18 +47,18 @@ def test_a_copy_made_of_files_has_all_rows_and_what_is_whole_is_not_asked_for_tw
     assert scanned(open_shard(directory, create=False)) == scanned(source)
 
 
-def test_a_file_that_changed_on_the_way_is_refused(tmp_path: Path) -> None:
+def test_a_file_corrupted_in_transit_is_refused(tmp_path: Path) -> None:
     source = _source(tmp_path / "1")
     incoming = _incoming(source, tmp_path / "2" / "copy-1")
     (name, *_) = incoming.wanted()
     data = bytearray(b"".join(source.replication.pieces(name, 1 << 20)))
     data[len(data) // 2] ^= 1
-    with pytest.raises(ShardFailed, match="another checksum"):
+    with pytest.raises(ShardFailed, match="differs from the checksum at its source"):
         incoming.add(name, bytes(data))
     assert name in _incoming(source, tmp_path / "2" / "copy-1").wanted()
 
 
-def test_names_do_not_leave_the_directory(tmp_path: Path) -> None:
+def test_file_names_cannot_escape_the_directory(tmp_path: Path) -> None:
     source = _source(tmp_path / "1")
     manifest = source.replication.hold()
     (segment, *_) = manifest.segments
@@ -68,5 +68,5 @@ def test_names_do_not_leave_the_directory(tmp_path: Path) -> None:
         table_uuid="t", shard=0, allocation_id="a", revision=1, primary_term=1, max_seq_no=0, local_checkpoint=0,
         translog_generation=1, next_segment=2, segments=(wrong,),
     )  # fmt: skip
-    with pytest.raises(ShardFailed, match="no name of a shard's file"):
+    with pytest.raises(ShardFailed, match="not a valid name for a shard file"):
         IncomingCopy(RealFileSystem(), tmp_path / "2", wrong_manifest, allocation_id="a")

@@ -1,4 +1,4 @@
-"""Texts are taken for integers exactly if they are what Python writes for one of 64 bits."""
+"""Checks that a string parses as an integer exactly if it is Python's representation of a 64-bit integer."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ OTHERS = ["007", "0x10", "+5", "-0", "", "1 ", " 1", "1.0", "1e3", "٣", "a", "1
 
 @pytest.mark.parametrize("high", [10, 1_000, 10**9, 10**18, 1 << 63])
 @pytest.mark.parametrize("low", [0, 1])
-def test_texts_of_integers_are_parsed(low: int, high: int) -> None:
+def test_canonical_integer_strings_are_parsed(low: int, high: int) -> None:
     chance = random.Random(high)
     numbers = [chance.randrange(-high * low, high) for _ in range(500)] + [0, high - 1]
     texts = pa.array(["x", *map(str, numbers), "y"]).slice(1, len(numbers))
@@ -26,12 +26,12 @@ def test_texts_of_integers_are_parsed(low: int, high: int) -> None:
 
 
 @pytest.mark.parametrize("other", OTHERS)
-def test_one_other_text_and_there_are_no_integers(other: str) -> None:
+def test_one_non_canonical_string_makes_the_whole_array_fail_to_parse(other: str) -> None:
     for texts in ([other], ["12", other], [other, "12"], ["1" * max(len(other), 1), other], ["-1", other]):
         assert integers_of(pa.array(texts)) is None
 
 
-def test_no_texts_are_no_integers_to_compare() -> None:
+def test_an_empty_array_parses_to_no_integers() -> None:
     found = integers_of(pa.array([], pa.string()))
     assert found is not None
     assert len(found) == 0

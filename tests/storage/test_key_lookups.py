@@ -1,4 +1,4 @@
-"""Many integer keys of a segment are found whatever encoding the key column got, and only the ones that are there."""
+"""Checks that bulk lookups of integer keys find exactly the existing rows, for any encoding of the key column."""
 
 from __future__ import annotations
 

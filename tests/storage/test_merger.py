@@ -1,4 +1,4 @@
-"""Merges beside everything else: no row is lost, none comes back, nothing waits."""
+"""Checks that concurrent merges lose no row, resurrect none and block nothing."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def segment_count(shard: Shard) -> int:
     return len(shard.stats().segments)
 
 
-def test_refreshes_leave_merging_to_others_up_to_a_limit(tmp_path: Path) -> None:
+def test_refreshes_do_not_merge_while_there_are_few_segments(tmp_path: Path) -> None:
     shard = shard_of_segments(tmp_path / "s", 20)
     assert segment_count(shard) == 20
     assert shard.wants_merge
@@ -42,7 +42,9 @@ def test_refreshes_leave_merging_to_others_up_to_a_limit(tmp_path: Path) -> None
     shard.close()
 
 
-def test_segments_stay_bounded_where_nobody_merges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_segment_count_stays_bounded_without_background_merges(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "SEGMENTS_MAX", 10)
     shard = shard_of_segments(tmp_path / "s", 30, rows=2)
     assert segment_count(shard) <= 10
@@ -51,9 +53,7 @@ def test_segments_stay_bounded_where_nobody_merges(tmp_path: Path, monkeypatch: 
 
 @pytest.mark.parametrize("is_refreshed", [False, True])
 @pytest.mark.parametrize("is_flushed", [False, True])
-def test_rows_that_die_while_their_segment_is_merged_stay_dead(
-    tmp_path: Path, is_refreshed: bool, is_flushed: bool
-) -> None:
+def test_rows_deleted_during_a_merge_stay_deleted(tmp_path: Path, is_refreshed: bool, is_flushed: bool) -> None:
     shard = shard_of_segments(tmp_path / "s", 8)
     shard.write(delete("k0-0"))
     shard.refresh()
@@ -105,7 +105,7 @@ def test_neither_writes_nor_refreshes_nor_small_merges_wait_for_a_merge(tmp_path
     assert numbers(open_shard(tmp_path / "s", create=False)) == list(range(88))
 
 
-def test_closing_ends_a_merge_and_its_files_go(tmp_path: Path) -> None:
+def test_closing_a_shard_aborts_its_merge_and_removes_the_partial_files(tmp_path: Path) -> None:
     shard = shard_of_segments(tmp_path / "s", 8)
     shard.flush()
     before = sorted(path.name for path in (tmp_path / "s").iterdir())
@@ -137,7 +137,7 @@ def test_closing_ends_a_merge_and_its_files_go(tmp_path: Path) -> None:
     assert sorted(path.name for path in (tmp_path / "s").iterdir()) == before
 
 
-def test_an_error_of_an_index_costs_the_merge_and_nothing_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_index_error_fails_only_the_merge(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shard = shard_of_segments(tmp_path / "s", 8)
 
     def broken(*_: object, **__: object) -> None:
@@ -154,7 +154,7 @@ def test_an_error_of_an_index_costs_the_merge_and_nothing_else(tmp_path: Path, m
     assert numbers(shard) == list(range(80))
 
 
-def test_optimize_to_one_segment_without_dead_rows(tmp_path: Path) -> None:
+def test_optimize_to_one_segment_removes_deleted_rows(tmp_path: Path) -> None:
     shard = shard_of_segments(tmp_path / "s", 5)
     shard.write(delete("k1-1", "k4-0"))
     shard.optimize(max_num_segments=1)
@@ -166,7 +166,7 @@ def test_optimize_to_one_segment_without_dead_rows(tmp_path: Path) -> None:
     assert numbers(shard) == [n for n in range(50) if n not in (11, 40)]
 
 
-def test_optimize_to_some_segments_and_without_a_flush(tmp_path: Path) -> None:
+def test_optimize_to_several_segments_can_skip_the_flush(tmp_path: Path) -> None:
     shard = shard_of_segments(tmp_path / "s", 7)
     shard.optimize(max_num_segments=3, flush=False)
     stats = shard.stats()

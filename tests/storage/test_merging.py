@@ -1,4 +1,4 @@
-"""The merge policy: few segments stay, each row is rewritten seldom, order is kept."""
+"""Checks that the merge policy keeps few segments, rarely rewrites a row, and preserves order."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def rewritten(segments: Sequence[SegmentSize], first: int, end: int) -> list[Seg
 
 
 def settled(segments: list[SegmentSize]) -> tuple[list[SegmentSize], int]:
-    """After all merges the policy wants, and the bytes that they write."""
+    """Return the segments after all merges that the policy wants, and the bytes that these write."""
     written = 0
     while (choice := choose_merge(segments)) is not None:
         written += sum(segment.live_bytes for segment in segments[slice(*choice)])
@@ -37,19 +37,19 @@ def test_a_few_segments_are_left_alone() -> None:
     assert choose_merge([size(10)] * (limits.MERGE_SEGMENTS - 1)) is None
 
 
-def test_like_sized_neighbours_are_joined() -> None:
+def test_adjacent_segments_of_similar_size_are_merged() -> None:
     small = [size(10)] * limits.MERGE_SEGMENTS
     assert choose_merge([size(100 * BIG), *small]) == (1, limits.MERGE_SEGMENTS + 1)
 
 
-def test_a_segment_of_dead_rows_is_dropped_and_one_that_is_dead_by_a_third_rewritten() -> None:
+def test_a_fully_deleted_segment_is_dropped_and_one_that_is_a_third_deleted_is_rewritten() -> None:
     assert choose_merge([size(100), size(10, 10)]) == (1, 2)
     assert choose_merge([size(3 * BIG, BIG + 1)]) == (0, 1)
     assert choose_merge([size(3 * BIG, BIG - 1)]) is None
     assert choose_merge([size(30, 15)]) is None, "small ones are joined soon"
 
 
-def test_segments_being_merged_are_left_alone_and_part_their_neighbours() -> None:
+def test_a_segment_being_merged_is_skipped_and_separates_its_neighbours() -> None:
     small = [size(10)] * limits.MERGE_SEGMENTS
     assert choose_merge([size(10, is_busy=True)] * 20) is None
     assert choose_merge([*small[1:], size(10, is_busy=True), *small[1:]]) is None
@@ -80,8 +80,8 @@ def test_tiny_refreshes_do_not_pile_up() -> None:
         assert len(segments) < 2 * limits.MERGE_SEGMENTS
 
 
-def test_rows_that_are_replaced_again_and_again_neither_pile_up_nor_are_rewritten_for_ever() -> None:
-    """Each refresh brings 2,000 rows of a table of 200,000 anew: their old versions die where they are."""
+def test_repeated_updates_keep_segment_count_and_write_amplification_bounded() -> None:
+    """Each refresh replaces 2,000 of 200,000 rows, whose old versions are deleted in place."""
     chance = random.Random(2)
     segments = [size(200_000)]
     work = written = most = 0
@@ -103,7 +103,7 @@ def test_rows_that_are_replaced_again_and_again_neither_pile_up_nor_are_rewritte
     assert sum(segment.size_bytes for segment in segments) < 2 * size(250_000).size_bytes
 
 
-def test_a_segment_at_the_limit_is_rewritten_for_its_dead_rows_only() -> None:
+def test_a_segment_at_the_size_limit_is_rewritten_only_to_remove_deletes() -> None:
     full = SegmentSize(rows=1_000, deleted=0, size_bytes=limits.MERGE_BYTES_MAX)
     assert choose_merge([full] * 20) is None
     assert choose_merge([full, SegmentSize(rows=1_000, deleted=400, size_bytes=limits.MERGE_BYTES_MAX)]) == (1, 2)
@@ -123,7 +123,7 @@ def test_a_smaller_limit_finds_the_small_merges() -> None:
     assert choose_merge(segments[limits.MERGE_SEGMENTS :], bytes_min=limits.MERGE_FLOOR_BYTES) is None
 
 
-def test_optimize_leaves_so_many_segments_and_joins_the_smallest() -> None:
+def test_optimize_reaches_the_requested_count_by_merging_the_smallest_segments() -> None:
     segments = [size(1_000_000), size(10), size(20), size(500_000), size(5)]
     assert choose_optimize(segments, 1) == [(0, 5)]
     assert choose_optimize(segments, 3) in ([(1, 3), (3, 5)], [(1, 4)])
@@ -133,5 +133,5 @@ def test_optimize_leaves_so_many_segments_and_joins_the_smallest() -> None:
     assert choose_optimize([size(10, 10), size(5)], 2) == [(0, 1)]
 
 
-def test_expunging_takes_segments_with_more_than_a_tenth_dead() -> None:
+def test_expunge_chooses_segments_that_are_more_than_a_tenth_deleted() -> None:
     assert choose_expunge([size(100, 11), size(100, 10), size(100)]) == [(0, 1)]

@@ -1,4 +1,6 @@
-"""Batches of some hundred ids: refused is exactly who was there, in buffer, index, segment or the batch itself."""
+"""Checks that a batch of about a hundred ids refuses exactly those that exist in the buffer, a segment or the batch
+itself.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ def _ids(first: int, count: int = COUNT) -> list[str]:
 
 @pytest.mark.parametrize("big", [COUNT, 1_000], ids=["known by text", "known by hash"])
 @pytest.mark.parametrize("is_refreshed", [False, True])
-def test_one_known_id_among_many_is_refused_alone(tmp_path: Path, big: int, is_refreshed: bool) -> None:
+def test_only_the_one_existing_id_among_many_is_refused(tmp_path: Path, big: int, is_refreshed: bool) -> None:
     shard = open_shard(tmp_path / "s")
     assert _write(shard, _ids(0, big)) == []
     if is_refreshed:
@@ -52,8 +54,8 @@ def test_deleted_ids_are_new_again_before_and_after_a_refresh(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("known", [1_000, 1_500, 1_999, 50_000, 50_040])
-def test_numbers_are_looked_for_where_they_may_be(tmp_path: Path, known: int) -> None:
-    """Segments of other numbers are passed over, those with numbers of several lengths never."""
+def test_integer_ids_are_found_in_every_segment_whose_range_may_contain_them(tmp_path: Path, known: int) -> None:
+    """Segments with other key ranges are skipped, but never those whose keys have different numbers of digits."""
     definition = table((("id", BIGINT),), primary_key=("id",))
     shard = open_shard(tmp_path / "s", definition=definition)
 

@@ -1,4 +1,4 @@
-"""Many shards open at the same time in a process that has opened none before."""
+"""Checks that a fresh process can open many shards concurrently."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ store.close()
 
 
 def test_the_first_shards_of_a_process_may_open_on_many_threads(tmp_path: Path) -> None:
-    """Types that a library looks at lazily must have been looked at before there are threads: it crashed."""
+    """msgspec inspects types lazily and crashed when several threads did so at once, so that must happen at import."""
     for attempt in range(8):
         done = subprocess.run(
             [sys.executable, "-c", PROGRAM, str(tmp_path / str(attempt))], capture_output=True, text=True, check=False

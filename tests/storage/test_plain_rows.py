@@ -1,4 +1,4 @@
-"""Plain rows are twins of the same rows as Arrow batches: by cell, by scan, before and after a refresh and a replay."""
+"""Checks that tuple rows read the same as Arrow batches, by cell and by scan, before and after refresh and replay."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SCHEMA = pa.schema([pa.field(f"c{oid}", stored_type(t)) for oid, (_, t) in enume
 SOURCES = SCHEMA.names
 
 
-def test_a_batch_of_plain_rows_is_the_batch_of_their_columns() -> None:
+def test_tuple_rows_convert_to_the_same_batch_as_their_columns() -> None:
     batch = plain_batch(SCHEMA, ROWS)
     for place, (_, data_type) in enumerate(COLUMNS):
         values = [row[place] for row in ROWS]
@@ -36,7 +36,7 @@ def test_a_batch_of_plain_rows_is_the_batch_of_their_columns() -> None:
         assert from_arrow(batch.column(place), data_type) == values
 
 
-def test_a_plain_row_survives_the_log() -> None:
+def test_a_tuple_row_round_trips_through_its_translog_encoding() -> None:
     for row in ROWS:
         body = memoryview(PlainRow(SCHEMA, row).serialized())
         assert tuple(decode_plain_row(body, SCHEMA).values) == row
@@ -44,7 +44,7 @@ def test_a_plain_row_survives_the_log() -> None:
         decode_plain_row(body, pa.schema([SCHEMA.field(0)]))
 
 
-def test_plain_rows_read_the_same_before_and_after_refresh_replay_and_among_batches(tmp_path: Path) -> None:
+def test_tuple_rows_mixed_with_batches_read_the_same_after_refresh_and_replay(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=table(COLUMNS))
     wanted: dict[str, tuple[Any, ...]] = {}
     for number in range(100):

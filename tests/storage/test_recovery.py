@@ -1,4 +1,4 @@
-"""What opening does with torn and damaged files: cuts what was never promised, refuses the rest by name."""
+"""Checks that opening truncates unacknowledged torn data, and refuses other corruption with the file's name."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from tests.storage.shards import delete, insert, open_shard, scanned
 
 
 def written(directory: Path) -> Path:
-    """A shard with five synced writes in its translog, abandoned as by a crash; the translog's path.
+    """Create a shard with five synced writes, abandon it as in a crash, and return the path of its translog.
 
-    The space reserved behind the records is cut off, so that the file ends with the last record.
+    The preallocated space is truncated, so that the file ends with the last record.
     """
     shard = open_shard(directory)
     for i in range(5):
@@ -33,7 +33,7 @@ def written(directory: Path) -> Path:
 
 
 def copied(directory: Path, translog: bytes) -> Path:
-    """The shard once more, with this as its translog: an opening leaves none of the files it reads it from."""
+    """Copy the shard with this translog, and return the new directory. Opening a shard consumes its translog."""
     again = directory.with_name("again")
     shutil.rmtree(again, ignore_errors=True)
     shutil.copytree(directory, again)
@@ -41,15 +41,15 @@ def copied(directory: Path, translog: bytes) -> Path:
     return again
 
 
-def test_the_log_ends_where_its_reserved_space_begins(tmp_path: Path) -> None:
+def test_the_translog_ends_where_its_preallocated_space_begins(tmp_path: Path) -> None:
     whole = written(tmp_path / "s").read_bytes()
     for zeros in (1, 511, 4096, 1 << 20):
         shard = open_shard(copied(tmp_path / "s", whole + bytes(zeros)), create=False)
         assert len(scanned(shard)) == 5
 
 
-def test_an_opening_that_replays_leaves_the_old_translog_behind(tmp_path: Path) -> None:
-    """If its fsync failed in the process before, the system shows it, but it is on no disk (``crash-sim``)."""
+def test_opening_flushes_the_replayed_operations_and_removes_the_old_translog(tmp_path: Path) -> None:
+    """If its fsync failed in the previous process, the page cache shows data that is not on disk (``crash-sim``)."""
     path = written(tmp_path / "s")
     shard = open_shard(tmp_path / "s", create=False)
     assert not path.exists()
@@ -57,8 +57,8 @@ def test_an_opening_that_replays_leaves_the_old_translog_behind(tmp_path: Path) 
     assert all(segment.is_committed for segment in shard.stats().segments)
 
 
-def test_an_opening_syncs_the_names_that_a_killed_process_made(tmp_path: Path) -> None:
-    """It was killed between the rename of the manifest and the sync of the directory; now the power fails."""
+def test_opening_syncs_the_names_that_a_killed_process_created(tmp_path: Path) -> None:
+    """The process was killed between renaming the manifest and syncing the directory, and later the power fails."""
     disk = SimulatedDisk()
     open_shard(Path("/d/s"), files=disk)
     disk.faults.forgotten_names = ("/manifest",)
@@ -73,7 +73,7 @@ def test_an_opening_syncs_the_names_that_a_killed_process_made(tmp_path: Path) -
     assert scanned(open_shard(Path("/d/s"), files=left, create=False), ("_id",)) == [("a",), ("b",)]
 
 
-def test_space_is_reserved_ahead_of_writes_and_given_back_by_a_flush_and_a_stop(tmp_path: Path) -> None:
+def test_translog_space_is_preallocated_and_released_by_flush_and_close(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     first, second = tmp_path / "s" / "translog-1", tmp_path / "s" / "translog-2"
     shard.write(insert({"a": (1, "")}))
@@ -85,12 +85,12 @@ def test_space_is_reserved_ahead_of_writes_and_given_back_by_a_flush_and_a_stop(
     shard.write(insert({"c": (1, "")}))
     assert second.stat().st_size > shard.translog_bytes
     shard.close()
-    # The mark of a clean stop is a record, too.
+    # The clean-stop mark is a record too.
     assert shard.translog_bytes == second.stat().st_size
     assert len(scanned(open_shard(tmp_path / "s", create=False))) == 3
 
 
-def test_a_torn_last_record_is_cut_and_writing_goes_on(tmp_path: Path) -> None:
+def test_a_torn_last_record_is_truncated_and_writing_continues(tmp_path: Path) -> None:
     whole = written(tmp_path / "s").read_bytes()
     for cut in range(1, 250, 7):
         directory = copied(tmp_path / "s", whole[:-cut])
@@ -104,8 +104,8 @@ def test_a_torn_last_record_is_cut_and_writing_goes_on(tmp_path: Path) -> None:
         assert [row[0] for row in scanned(again)] == [*found, "new"]
 
 
-def test_behind_a_torn_record_nothing_is_written_to_the_same_file(tmp_path: Path) -> None:
-    """The sectors of a good record behind it may come back one day (``crash-sim`` found it)."""
+def test_after_a_torn_record_writing_continues_in_a_new_file(tmp_path: Path) -> None:
+    """The sectors of a valid record after it could reappear later (found by ``crash-sim``)."""
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "")}))
     shard.sync()
@@ -124,7 +124,7 @@ def test_behind_a_torn_record_nothing_is_written_to_the_same_file(tmp_path: Path
     assert scanned(again) == [*found, ("new", 9, "")]
 
 
-def test_a_cut_that_was_interrupted_is_noticed_by_the_next_start(tmp_path: Path) -> None:
+def test_an_interrupted_truncation_is_detected_at_the_next_start(tmp_path: Path) -> None:
     path = written(tmp_path / "s")
     path.write_bytes(path.read_bytes()[:-3])
     (tmp_path / "s" / "translog-2").write_bytes(b"")
@@ -143,7 +143,7 @@ def test_a_bad_record_that_had_been_durable_is_refused(tmp_path: Path) -> None:
             open_shard(tmp_path / "s", create=False)
 
 
-def test_after_a_clean_stop_every_flipped_bit_of_a_record_is_noticed(tmp_path: Path) -> None:
+def test_after_a_clean_stop_every_flipped_bit_in_a_record_is_detected(tmp_path: Path) -> None:
     written(tmp_path / "s")
     shard = open_shard(tmp_path / "s", create=False)
     for number in (5, 6, 7):
@@ -160,8 +160,8 @@ def test_after_a_clean_stop_every_flipped_bit_of_a_record_is_noticed(tmp_path: P
     assert open_shard(tmp_path / "s", create=False).row_count() == 8
 
 
-def test_the_newest_translog_may_be_as_long_as_its_header_and_hold_an_older_ones(tmp_path: Path) -> None:
-    """A crash while it was made: its size is there, its bytes are what the disk held there before (``crash-sim``)."""
+def test_a_newest_translog_that_holds_only_a_stale_header_counts_as_blank(tmp_path: Path) -> None:
+    """After a crash during creation, the file has its size but holds the disk's previous bytes (``crash-sim``)."""
     whole = written(tmp_path / "s").read_bytes()
     directory = copied(tmp_path / "s", whole)
     (directory / "translog-2").write_bytes(whole[:HEADER_BYTES])
@@ -199,7 +199,7 @@ def test_every_flipped_byte_of_the_manifest_is_refused(tmp_path: Path) -> None:
             open_shard(tmp_path / "s", create=False)
 
 
-def test_a_newer_format_is_refused_as_such(tmp_path: Path) -> None:
+def test_a_newer_manifest_format_is_refused_with_a_version_error(tmp_path: Path) -> None:
     flushed(tmp_path / "s")
     path = tmp_path / "s" / "manifest"
     payload = path.read_bytes()[24:]
@@ -209,13 +209,13 @@ def test_a_newer_format_is_refused_as_such(tmp_path: Path) -> None:
         open_shard(tmp_path / "s", create=False)
 
 
-def test_a_missing_shard_is_not_made_by_opening_it(tmp_path: Path) -> None:
+def test_opening_does_not_create_a_missing_shard(tmp_path: Path) -> None:
     with pytest.raises(ShardFailed, match="does not exist"):
         open_shard(tmp_path / "s", create=False)
     assert not (tmp_path / "s").exists()
 
 
-def test_another_copys_directory_is_refused(tmp_path: Path) -> None:
+def test_the_directory_of_another_copy_is_refused(tmp_path: Path) -> None:
     flushed(tmp_path / "s")
     manifest = manifests.decode_manifest((tmp_path / "s" / "manifest").read_bytes(), "")
     assert (manifest.table_uuid, manifest.shard, manifest.allocation_id) == ("table-1", 0, "copy-1")
@@ -231,7 +231,7 @@ def test_another_copys_directory_is_refused(tmp_path: Path) -> None:
         )
 
 
-def test_left_overs_of_a_crash_are_removed(tmp_path: Path) -> None:
+def test_leftovers_of_a_crash_are_removed(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, ""), "b": (2, "")}))
     shard.flush()
@@ -266,7 +266,7 @@ def test_damaged_segment_files_are_found_by_opening_or_verifying(tmp_path: Path)
     open_shard(tmp_path / "s", create=False).verify()
 
 
-def test_a_new_copy_is_one_file_and_its_damage_is_refused_by_name(tmp_path: Path) -> None:
+def test_a_new_copy_is_one_file_and_its_corruption_is_refused_with_the_file_name(tmp_path: Path) -> None:
     open_shard(tmp_path / "s").close()
     path = tmp_path / "s" / "translog-1"
     assert [file.name for file in (tmp_path / "s").iterdir()] == ["translog-1"]
@@ -282,7 +282,7 @@ def test_a_new_copy_is_one_file_and_its_damage_is_refused_by_name(tmp_path: Path
     assert scanned(open_shard(tmp_path / "s", create=False)) == []
 
 
-def test_a_creation_that_was_interrupted_is_done_again_and_nothing_else_is(tmp_path: Path) -> None:
+def test_only_an_interrupted_creation_is_redone(tmp_path: Path) -> None:
     open_shard(tmp_path / "s").close()
     path = tmp_path / "s" / "translog-1"
     whole = path.read_bytes()

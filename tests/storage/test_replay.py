@@ -1,4 +1,4 @@
-"""A log of many buffers: segments are made on a thread beside the one that reads it."""
+"""Tests the replay of a translog that fills many buffers, whose segments are built on a background thread."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def restless() -> Iterator[None]:
 
 
 def written(directory: Path, *, seed: int, count: int = 120) -> dict[str, tuple[int, str]]:
-    """Rows that are in the log only: new ones, others, many at once, one at a time, deleted ones."""
+    """Write a random mix of inserts, updates and deletes to the translog only, and return the expected rows."""
     chance = random.Random(seed)
     shard = open_shard(directory)
     rows: dict[str, tuple[int, str]] = {}
@@ -36,7 +36,7 @@ def written(directory: Path, *, seed: int, count: int = 120) -> dict[str, tuple[
             gone = chance.sample(sorted(rows), min(len(rows), chance.randint(1, 5)))
             shard.write(delete(*gone))
             for row_id in gone:
-                # Order is that of the last write.
+                # Rows are ordered by their last write.
                 del rows[row_id]
             continue
         size = chance.choice((1, 1, 3, 700))
@@ -56,7 +56,7 @@ def opened(directory: Path) -> Shard:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_rows_that_were_replaced_and_deleted_while_their_buffer_was_written_are_gone(
+def test_rows_replaced_or_deleted_during_a_background_refresh_stay_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     rows = written(tmp_path / "s", seed=seed)
@@ -73,7 +73,7 @@ def test_rows_that_were_replaced_and_deleted_while_their_buffer_was_written_are_
 
 
 def failing(monkeypatch: pytest.MonkeyPatch, number: int, times: int) -> None:
-    """Writing the segments ``number``, … fails."""
+    """Make ``times`` segment writes after the first fail with errno ``number``."""
     real, calls = maintenance.write_buffer, iter(range(1_000))
 
     def write_buffer(*arguments: Any, **named: Any) -> Any:
@@ -84,7 +84,7 @@ def failing(monkeypatch: pytest.MonkeyPatch, number: int, times: int) -> None:
     monkeypatch.setattr(maintenance, "write_buffer", write_buffer)
 
 
-def test_an_error_on_the_thread_is_the_openings(tmp_path: Path) -> None:
+def test_an_error_in_the_background_refresh_fails_the_opening(tmp_path: Path) -> None:
     rows = written(tmp_path / "s", seed=1)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(limits, "SHARD_BUFFER_BYTES_MAX", 20_000)
@@ -94,7 +94,9 @@ def test_an_error_on_the_thread_is_the_openings(tmp_path: Path) -> None:
     assert scanned(opened(tmp_path / "s")) == [(row_id, *row) for row_id, row in rows.items()]
 
 
-def test_a_full_disk_on_the_thread_keeps_no_shard_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_in_the_background_refresh_does_not_prevent_opening(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rows = written(tmp_path / "s", seed=2)
     monkeypatch.setattr(limits, "SHARD_BUFFER_BYTES_MAX", 20_000)
     failing(monkeypatch, errno.ENOSPC, 1_000)

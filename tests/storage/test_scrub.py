@@ -1,4 +1,4 @@
-"""Scrubbing finds what the disk lost, in every durable file, and nothing where there is nothing."""
+"""Checks that scrubbing detects corruption in every durable file and reports none in a healthy copy."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.storage.shards import delete, insert, open_shard
 
 
 def shard_with_everything(directory: Path) -> Shard:
-    """Two committed segments, dead rows, a translog with a synced tail."""
+    """Return a shard with two committed segments, deleted rows and a synced translog."""
     shard = open_shard(directory)
     for number in range(2):
         shard.write(insert({f"k{number}-{i}": (i, "x" * 20) for i in range(20)}))
@@ -24,7 +24,7 @@ def shard_with_everything(directory: Path) -> Shard:
     return shard
 
 
-def test_a_sound_copy_is_read_completely(tmp_path: Path) -> None:
+def test_a_healthy_copy_is_read_completely(tmp_path: Path) -> None:
     shard = shard_with_everything(tmp_path / "s")
     pieces: list[int] = []
     total = shard.scrub(pause=pieces.append)
@@ -35,10 +35,10 @@ def test_a_sound_copy_is_read_completely(tmp_path: Path) -> None:
 
 
 def changed_byte_is_found(shard: Shard, path: Path, position: int) -> None:
-    """Change it, scrub, change it back."""
+    """Flip a byte, check that scrubbing detects it, and restore it."""
     changed = bytearray(path.read_bytes())
     changed[position] ^= 4
-    # In place: the copy has the file open and mapped.
+    # Modify it in place, because the copy has the file open and mapped.
     with path.open("r+b") as file:
         file.write(changed)
     with pytest.raises(ShardFailed, match=path.name):
@@ -65,7 +65,7 @@ def test_a_changed_byte_in_any_durable_file_fails_the_copy_with_its_name(tmp_pat
             path = directory / name
             size = shard.translog_bytes if name.name.startswith("translog") else path.stat().st_size
             position = int((size - 1) * share)
-            # In place: the copy has the file open and mapped.
+            # Modify it in place, because the copy has the file open and mapped.
             with path.open("r+b") as file:
                 file.seek(position)
                 byte = file.read(1)[0]
@@ -80,7 +80,7 @@ def test_a_changed_byte_in_any_durable_file_fails_the_copy_with_its_name(tmp_pat
     sound.scrub()
 
 
-def test_a_missing_file_is_damage_unless_a_flush_removed_it(tmp_path: Path) -> None:
+def test_a_missing_file_is_corruption_unless_a_flush_removed_it(tmp_path: Path) -> None:
     shard = shard_with_everything(tmp_path / "s")
     is_first = True
 
@@ -98,7 +98,7 @@ def test_a_missing_file_is_damage_unless_a_flush_removed_it(tmp_path: Path) -> N
         shard.scrub()
 
 
-def test_what_was_not_synced_is_not_missed(tmp_path: Path) -> None:
+def test_unsynced_translog_records_are_not_reported_as_corruption(tmp_path: Path) -> None:
     shard = shard_with_everything(tmp_path / "s")
     for number in range(100):
         shard.write(insert({f"unsynced-{number}": (number, "")}))

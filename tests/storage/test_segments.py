@@ -1,4 +1,4 @@
-"""Segments: what was written is read, whatever codec, value, age; damage is found before it is believed."""
+"""Checks that segments return what was written for any codec and value, and detect corruption before using the data."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def write(shard: Shard, first: int, arrays: list[pa.Array]) -> list[str]:
 
 
 def read(shard: Shard, columns: tuple[tuple[str, DataType], ...]) -> dict[str, tuple[Any, ...]]:
-    """All rows by id; from a scan, and they must be what gets of one and of many say."""
+    """Return all rows by id from a scan, checking that single and bulk gets agree with it."""
     sources = [f"c{oid}" for oid in range(1, len(columns) + 1)]
     found: dict[str, tuple[Any, ...]] = {}
     for batch in shard.scan(["_id", *sources]):
@@ -86,7 +86,7 @@ def read(shard: Shard, columns: tuple[tuple[str, DataType], ...]) -> dict[str, t
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.usefixtures("small_blocks")
-def test_values_at_every_edge_come_back_from_refresh_merge_and_reopening(tmp_path: Path, codec: str) -> None:
+def test_edge_values_survive_refresh_merge_and_reopening(tmp_path: Path, codec: str) -> None:
     rows = 40
     chance = random.Random(codec)
     definition = table(COLUMNS, settings={"codec": codec})
@@ -115,8 +115,8 @@ def test_values_at_every_edge_come_back_from_refresh_merge_and_reopening(tmp_pat
 
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.usefixtures("small_blocks")
-def test_blocks_that_a_merge_keeps_and_blocks_that_it_joins_are_the_same_rows(tmp_path: Path, seed: int) -> None:
-    """Segments of any size, some rows dead, merged twice; blocks stay at least half full, but for the last."""
+def test_a_merge_preserves_the_rows_of_both_copied_and_rebuilt_blocks(tmp_path: Path, seed: int) -> None:
+    """Segments of any size with some deletes are merged twice. All blocks but the last stay at least half full."""
     chance = random.Random(seed)
     codec = chance.choice(CODECS)
     definition = table((("n", BIGINT), ("t", TEXT)), settings={"codec": codec})
@@ -168,7 +168,7 @@ def stored_bytes(shard: Shard) -> int:
     return sum(segment.size_bytes for segment in shard.stats().segments)
 
 
-def test_a_changed_codec_counts_for_new_segments_and_merges_rewrite_old_ones(tmp_path: Path) -> None:
+def test_a_changed_codec_applies_to_new_segments_and_merges_rewrite_old_ones(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=table((("t", TEXT),)))
     write(shard, 0, [long_texts(2000, "first")])
     shard.refresh()
@@ -199,7 +199,7 @@ def test_ids_that_are_the_key_are_stored_once(tmp_path: Path) -> None:
     assert shard.get([*ids, "no"], ["_id"]) == [*((row_id,) for row_id in ids), None]
 
 
-def test_blocks_of_big_rows_have_fewer_of_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocks_hold_fewer_rows_when_the_rows_are_large(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_BYTES", 100_000)
     shard = open_shard(tmp_path / "s", definition=table((("t", TEXT),)))
     for first in (0, 100):
@@ -218,7 +218,7 @@ def test_blocks_of_big_rows_have_fewer_of_them(tmp_path: Path, monkeypatch: pyte
     assert len(read(shard, (("t", TEXT),))) == 200
 
 
-def test_readers_of_many_columns_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_cell_readers_per_block_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "BLOCK_READERS_MAX", 3)
     shard = open_shard(tmp_path / "s", definition=table(COLUMNS))
     write(shard, 0, [column(values[:2], data_type) for data_type, values in VALUES.values()])
@@ -230,7 +230,7 @@ def test_readers_of_many_columns_are_bounded(tmp_path: Path, monkeypatch: pytest
     assert shard._core.cache.cached_bytes > before + 2_000 * (len(COLUMNS) - 3)
 
 
-def test_a_table_of_two_thousand_columns(tmp_path: Path) -> None:
+def test_a_table_with_two_thousand_columns_round_trips(tmp_path: Path) -> None:
     columns = tuple((f"n{i}", INTEGER if i % 2 else TEXT) for i in range(2000))
     definition = table(columns)
     shard = open_shard(tmp_path / "s", definition=definition)
@@ -245,7 +245,7 @@ def test_a_table_of_two_thousand_columns(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("small_blocks")
-def test_documents_of_a_scan_are_those_of_gets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scans_and_gets_return_the_same_documents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cratepy.storage.scanning._DOCUMENTS_AT_ONCE", 7)
     drawn = [[values[row % len(values)] for row in range(60)] for _, values in VALUES.values()]
     drawn[0][40:] = range(20)
@@ -278,7 +278,9 @@ RANGED: dict[str, tuple[DataType, list[Scalar]]] = {
 
 
 def in_range(value: Any, wanted: ColumnRange) -> bool:
-    """As the engine compares: NULL is in no range, and a NaN of either sign is above all numbers."""
+    """Return True if the value is in the range by the engine's rules: NULL matches no limit, and any NaN is above all
+    numbers.
+    """
     if wanted.is_null is True:
         return value is None
     if value is None:
@@ -297,13 +299,13 @@ def ranges_of(values: list[Scalar]) -> Iterator[ColumnRange]:
     yield ColumnRange("c1", is_null=False)
 
 
-def test_a_maximum_that_an_earlier_version_wrote_beside_a_negative_nan_is_ignored() -> None:
+def test_a_maximum_that_an_earlier_version_wrote_for_a_block_with_negative_nan_is_ignored() -> None:
     assert may_match(BlockStatistics(minimum=None, maximum=2.5, null_count=0, rows=2), ColumnRange("c1", 100.0))
 
 
 @pytest.mark.parametrize("name", RANGED)
 @pytest.mark.usefixtures("small_blocks")
-def test_no_row_in_range_is_ever_left_out(tmp_path: Path, name: str) -> None:
+def test_block_skipping_never_drops_a_row_in_range(tmp_path: Path, name: str) -> None:
     data_type, values = RANGED[name]
     shard = open_shard(tmp_path / "s", definition=table((("v", data_type),)))
     blocks = [[value] * 16 for value in values]
@@ -322,7 +324,7 @@ def test_no_row_in_range_is_ever_left_out(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.usefixtures("small_blocks")
-def test_blocks_out_of_range_are_left_out_and_row_numbers_stay(tmp_path: Path) -> None:
+def test_blocks_out_of_range_are_skipped_without_changing_row_numbers(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=table((("n", BIGINT), ("t", TEXT))))
     write(shard, 0, [pa.array(range(64)), pa.array([f"{'x' * 50}{row:03}" for row in range(64)])])
     shard.refresh()
@@ -330,7 +332,7 @@ def test_blocks_out_of_range_are_left_out_and_row_numbers_stay(tmp_path: Path) -
     assert batch.column(0).to_pylist() == batch.column(1).to_pylist() == list(range(16, 32))
     assert shard.scan([], ranges=[ColumnRange("c1", 64)]) == []
     assert shard.scan(["c1"], ranges=[ColumnRange("c1", 20, 25), ColumnRange("c2", None, "x")]) == []
-    # Bounds of long texts are prefixes: too wide, never too narrow.
+    # The min/max of long strings are prefixes, so the range may be too wide but never too narrow.
     assert len(shard.scan(["c1"], ranges=[ColumnRange("c2", "x" * 50 + "001", "x" * 50 + "002")])) == 4
     assert shard.scan(["c1"], ranges=[ColumnRange("c2", "y")]) == []
     assert len(shard.scan(["c1"], ranges=[ColumnRange("c1", "a")])) == 4, "another type proves nothing"
@@ -358,12 +360,12 @@ def changed_to(definition: TableDefinition, columns: tuple[ColumnDefinition, ...
     )
 
 
-# --- damage ----------------------------------------------------------------------------------------------------------
+# --- corruption ---
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_a_flipped_bit_anywhere_is_found_or_harmless(tmp_path: Path, codec: str) -> None:
-    """Every byte of every file of a segment: opening or reading says so, or everything is as it was."""
+def test_a_flipped_bit_anywhere_is_detected_or_harmless(tmp_path: Path, codec: str) -> None:
+    """For bytes throughout every segment file, either opening or reading fails or all results are unchanged."""
     columns = (("n", BIGINT), ("t", TEXT), ("a", array_of(BIGINT)))
     definition = table(columns, settings={"codec": codec})
     shard = open_shard(tmp_path / "s", definition=definition)
@@ -394,7 +396,7 @@ def test_a_flipped_bit_anywhere_is_found_or_harmless(tmp_path: Path, codec: str)
     assert found > 500
 
 
-def test_damage_of_a_column_is_found_when_that_column_is_read(tmp_path: Path) -> None:
+def test_corruption_of_a_column_is_detected_when_that_column_is_read(tmp_path: Path) -> None:
     definition = table((("n", TEXT), ("t", TEXT)))
     shard = open_shard(tmp_path / "s", definition=definition)
     write(shard, 0, [pa.array([f"one {row}" for row in range(100)]), pa.array([f"two {row}" for row in range(100)])])
@@ -410,7 +412,7 @@ def test_damage_of_a_column_is_found_when_that_column_is_read(tmp_path: Path) ->
         again.get(["k1"], ["c1"])
 
 
-def test_a_merge_that_reads_damage_fails_the_copy(tmp_path: Path) -> None:
+def test_a_merge_that_reads_corrupt_data_fails_the_copy(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=table((("t", TEXT),)))
     for first in (0, 100):
         write(shard, first, [pa.array([f"text {row}" for row in range(first, first + 100)])])
@@ -425,7 +427,9 @@ def test_a_merge_that_reads_damage_fails_the_copy(tmp_path: Path) -> None:
     assert "column c1 of block 0" in again.failure
 
 
-def test_a_segment_of_another_format_is_refused_as_such(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_segment_in_another_format_is_refused_with_a_version_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shard = open_shard(tmp_path / "s", definition=table((("n", BIGINT),)))
     write(shard, 0, [pa.array([1])])
     with monkeypatch.context() as patch:

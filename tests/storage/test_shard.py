@@ -1,4 +1,4 @@
-"""The shard's promises to its callers."""
+"""Tests the guarantees that a shard gives its callers."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_an_insert_of_an_existing_id_is_refused_wherever_the_id_is(tmp_path: Pat
     assert shard.get(["in-buffer", "new", "in-segment"], ["c1"]) == [(2,), (4,), (1,)]
 
 
-def test_an_id_twice_in_a_batch_is_a_duplicate_of_itself(tmp_path: Path) -> None:
+def test_an_id_that_repeats_within_an_insert_batch_is_a_duplicate(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     batch = WriteBatch(kind="insert", ids=["a", "b", "a"], rows=rows([(1, ""), (2, ""), (3, "")]), primary_term=1)
     assert list(shard.write(batch).failures) == [(2, "duplicate")]
@@ -69,7 +69,7 @@ def test_a_write_that_expects_another_sequence_number_is_a_conflict(tmp_path: Pa
     assert not shard.write(delete("a", expected=[(1, 1)])).failures
 
 
-def test_a_get_sees_every_write_at_once_and_a_scan_only_refreshed_ones(tmp_path: Path) -> None:
+def test_a_get_sees_every_write_immediately_and_a_scan_only_refreshed_ones(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "x")}))
     assert shard.get(["a", "no"], ["c1", "c2", "_version", "_id"]) == [(1, "x", 1, "a"), None]
@@ -104,7 +104,7 @@ def test_a_deleted_id_can_be_inserted_again_at_version_one(tmp_path: Path) -> No
     assert scanned(shard, ("_id", "c1")) == [("a", 2)]
 
 
-def test_batches_of_a_scan_stay_as_they_were_while_writes_go_on(tmp_path: Path) -> None:
+def test_scanned_batches_are_unaffected_by_later_writes(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({f"k{i}": (i, f"t{i}") for i in range(100)}))
     shard.refresh()
@@ -117,7 +117,7 @@ def test_batches_of_a_scan_stay_as_they_were_while_writes_go_on(tmp_path: Path) 
     assert shard.scan(["c1"]) == []
 
 
-def test_what_was_written_is_there_after_close_without_flush(tmp_path: Path) -> None:
+def test_writes_survive_a_close_without_a_flush(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "x"), "b": (2, None)}))
     shard.write(insert({"a": (3, "y")}, kind="index"))
@@ -130,7 +130,7 @@ def test_what_was_written_is_there_after_close_without_flush(tmp_path: Path) -> 
     assert again.write(insert({"c": (4, "")})).first_seq_no == 4
 
 
-def test_a_flush_drops_the_translog_and_a_reopened_shard_needs_it_not(tmp_path: Path) -> None:
+def test_a_flush_removes_the_translog_and_the_shard_reopens_without_it(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     for i in range(30):
         shard.write(insert({f"k{i}": (i, "x" * 100)}))
@@ -150,7 +150,7 @@ def test_a_flush_drops_the_translog_and_a_reopened_shard_needs_it_not(tmp_path: 
     again.verify()
 
 
-def test_merging_keeps_rows_in_order_and_deletes_that_come_in_between(tmp_path: Path) -> None:
+def test_merging_preserves_row_order_and_interleaved_deletes(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     for i in range(100):
         shard.write(insert({f"k{i}": (i, None if i % 3 else str(i))}))
@@ -236,7 +236,7 @@ def test_documents_hold_the_columns_that_are_not_null(tmp_path: Path) -> None:
     assert scanned(shard, ("_raw", "_docid")) == [('{"n":1}', 0), ('{"n":2,"t":"x"}', 1)]
 
 
-def test_a_scan_without_columns_has_as_many_rows(tmp_path: Path) -> None:
+def test_a_scan_without_columns_returns_the_row_count(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({f"k{i}": (i, "") for i in range(5)}))
     shard.refresh()
@@ -250,7 +250,7 @@ def test_a_shard_refuses_an_older_primary(tmp_path: Path) -> None:
         shard.write(insert({"b": (1, "")}, primary_term=2))
 
 
-def test_a_buffer_above_its_share_becomes_a_segment(tmp_path: Path) -> None:
+def test_a_buffer_over_its_quota_becomes_a_segment(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.buffer_bytes_max = 200_000
     for first in range(0, 3_000, 300):
@@ -277,13 +277,13 @@ def test_bounds_of_a_column_come_from_statistics(tmp_path: Path) -> None:
     assert (bounds.minimum, bounds.maximum, bounds.null_count, bounds.rows) == (-3, 9, 0, 3)
     text = shard.bounds("c2")
     assert text is not None
-    # A long text is bounded by a prefix, so not exactly.
+    # The maximum of a long string is derived from a prefix, so it is not exact.
     assert text.minimum == "m"
     assert isinstance(text.maximum, str)
     assert "z" * 100 < text.maximum < "{"
 
 
-def test_the_first_failed_sync_fails_the_shard_for_good() -> None:
+def test_the_first_failed_sync_fails_the_shard_permanently() -> None:
     disk = SimulatedDisk()
     shard = open_shard(Path("/data/s"), files=disk)
     shard.write(insert({"a": (1, "")}))
@@ -306,8 +306,8 @@ def test_the_first_failed_sync_fails_the_shard_for_good() -> None:
     assert disk.syncs == before, "an fsync was retried"
 
 
-def test_many_single_rows_are_the_same_as_one_batch(tmp_path: Path) -> None:
-    """One-row batches are gathered behind the rows; a row's place must not depend on it."""
+def test_many_single_row_writes_read_the_same_as_one_batch(tmp_path: Path) -> None:
+    """One-row batches are merged into larger chunks, which must not change row numbers."""
     shard = open_shard(tmp_path / "s")
     for i in range(1_100):
         shard.write(insert({f"k{i}": (i, f"t{i}")}))
@@ -319,7 +319,7 @@ def test_many_single_rows_are_the_same_as_one_batch(tmp_path: Path) -> None:
     assert [row for row in scanned(shard) if row[0][0] == "k"] == [(f"k{i}", i, f"t{i}") for i in range(1_100)]
 
 
-def test_a_dropped_and_added_column_is_another_column(tmp_path: Path) -> None:
+def test_a_column_that_is_dropped_and_added_again_is_a_new_column(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "x")}))
     changed = table(version=2)

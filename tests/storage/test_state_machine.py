@@ -1,7 +1,7 @@
-"""A shard against a dict: any order of writes, maintenance, restarts and power cuts gives what the dict gives.
+"""Compares a shard with a dict under any order of writes, maintenance, restarts and power cuts.
 
-On the simulated disk of ``tests.crash``. After a power cut the shard is what the dict was at some moment between the last
-sync and the cut; which one it was, its highest sequence number tells.
+It uses the simulated disk of ``tests.crash``. After a power cut the shard must equal the dict at some moment between
+the last sync and the cut; its highest seq_no identifies that moment.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ class ShardMachine(RuleBasedStateMachine):
 
     @rule(first=st.integers(0, 11), value=VALUES)
     def write_many(self, first: int, value: tuple[int | None, str | None]) -> None:
-        """Enough rows for the vectorised paths."""
+        """Write enough rows to reach the vectorized paths."""
         ids = [f"k{first}", *(f"many-{first}-{i}" for i in range(40))]
         self.shard.write(WriteBatch(kind="index", ids=ids, rows=rows([value] * 41), primary_term=1))
         for key in ids:
@@ -137,7 +137,7 @@ class ShardMachine(RuleBasedStateMachine):
 
     @rule(writes=st.lists(st.tuples(IDS, VALUES), max_size=4), is_refreshed=st.booleans())
     def merge(self, writes: list[tuple[str, tuple[int | None, str | None]]], is_refreshed: bool) -> None:
-        """Rows are written, and refreshed, while the new segment is."""
+        """Merge, with writes and refreshes happening while the new segment is written."""
         self.shard.refresh()
         self.visible = dict(self.now)
 
@@ -196,7 +196,7 @@ class ShardMachine(RuleBasedStateMachine):
 
     @rule(low=st.integers(-6, 6), high=st.integers(-6, 6))
     def scan_a_range(self, low: int, high: int) -> None:
-        """Blocks may be left out, rows that match may not."""
+        """Check that a range scan returns every matching row, although it may skip blocks."""
         batches = self.shard.scan(("_id", "c1"), ranges=[ColumnRange("c1", minimum=low, maximum=high)])
         found = {row["_id"] for batch in batches for row in batch.to_pylist()}
         wanted = {key for key, row in self.visible.items() if row.value[0] is not None and low <= row.value[0] <= high}
@@ -227,7 +227,7 @@ class ShardMachine(RuleBasedStateMachine):
 
 
 class SearchMachine(ShardMachine):
-    """The same with a text index, which says what a look at each text says."""
+    """The same state machine with a text index, whose results are compared with a brute-force search."""
 
     definition = fulltext("standard")
 

@@ -1,4 +1,4 @@
-"""All shards of a node: opening, removing, and one fsync for many writers."""
+"""Tests the shard store: opening and removing copies, and group commit."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_durable_write_survives_a_power_cut() -> None:
     assert again.get(["a"], ["c1"]) == [(1,)]
 
 
-def test_one_sync_serves_all_that_wait(tmp_path: Path) -> None:
+def test_one_sync_serves_all_waiters(tmp_path: Path) -> None:
     disk = SimulatedDisk()
     store = ShardStore(Path("/data"), clock=FakeClock(), files=disk)
     shard = store.open_shard(table(), 0, "a", primary_term=1, create=True)
@@ -82,7 +82,7 @@ def test_a_failed_sync_answers_every_waiter_with_the_failure() -> None:
     store.close()
 
 
-def test_the_position_of_a_refusal_covers_the_row_it_rests_on(tmp_path: Path) -> None:
+def test_the_position_of_a_refusal_covers_the_row_that_caused_it(tmp_path: Path) -> None:
     store = ShardStore(tmp_path, clock=FakeClock())
     shard = store.open_shard(table(), 0, "a", primary_term=1, create=True)
     first = shard.write(insert({"a": (1, "")})).position
@@ -123,7 +123,7 @@ def test_a_removed_table_leaves_nothing(tmp_path: Path) -> None:
     store.close()
 
 
-def test_create_goes_on_with_a_copy_that_exists_and_cleans_half_a_one(tmp_path: Path) -> None:
+def test_create_opens_an_existing_copy_and_replaces_a_half_created_one(tmp_path: Path) -> None:
     store = ShardStore(tmp_path, clock=FakeClock())
     store.open_shard(table(), 0, "a", primary_term=1, create=True).write(insert({"a": (1, "")}))
     assert store.open_shard(table(), 0, "a", primary_term=2, create=True).row_count() == 1
@@ -148,8 +148,8 @@ def test_buffered_bytes_count_every_shard_and_fall_with_refresh(tmp_path: Path) 
     store.close()
 
 
-def test_writers_readers_and_maintenance_at_once_agree(tmp_path: Path) -> None:
-    """Threads write, update and read while others refresh and flush; at the end all rows are there once."""
+def test_concurrent_writers_readers_and_maintenance_keep_every_row_exactly_once(tmp_path: Path) -> None:
+    """Threads write, update and read while others refresh and flush."""
     store = ShardStore(tmp_path, clock=FakeClock())
     shard = store.open_shard(table(), 0, "a", primary_term=1, create=True)
     is_over = threading.Event()
@@ -183,7 +183,7 @@ def test_writers_readers_and_maintenance_at_once_agree(tmp_path: Path) -> None:
             ids = [row[0] for row in scanned(shard, ("_id",))]
             assert len(ids) == len(set(ids))
 
-    # Threads change every few bytecodes instead of every 5 ms.
+    # Switch threads every few bytecodes instead of every 5 ms.
     interval = sys.getswitchinterval()
     sys.setswitchinterval(1e-5)
     helpers = [guarded(maintain), guarded(read)]
@@ -206,8 +206,8 @@ def test_writers_readers_and_maintenance_at_once_agree(tmp_path: Path) -> None:
     again.close()
 
 
-def test_one_slow_file_does_not_hold_the_others_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A sync that hangs: every other shard's writes are made durable meanwhile, again and again."""
+def test_one_slow_sync_does_not_block_other_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    """While one sync hangs, the writes of all other shards keep becoming durable."""
     disk = SimulatedDisk()
     store = ShardStore(Path("/data"), clock=FakeClock(), files=disk)
     shards = [store.open_shard(table(), number, "a", primary_term=1, create=True) for number in range(6)]
@@ -233,8 +233,8 @@ def test_one_slow_file_does_not_hold_the_others_up(monkeypatch: pytest.MonkeyPat
     assert answers == [None]
 
 
-def test_the_names_above_new_copies_are_durable_whatever_was_opened_before(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also of a copy that an attempt made and failed to make durable: the next attempt makes it anew."""
+def test_the_parent_directories_of_new_copies_are_always_durable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This includes a copy whose first attempt failed to sync them; the next attempt creates it again."""
     disk = SimulatedDisk()
     store = ShardStore(Path("/data"), clock=FakeClock(), files=disk)
     store.open_shard(table(), 0, "a", primary_term=1, create=True)
@@ -258,7 +258,7 @@ def test_the_names_above_new_copies_are_durable_whatever_was_opened_before(monke
     assert again.shards_of("another") == []
 
 
-def test_who_waits_for_a_write_while_its_shard_is_closed_is_answered_after_the_last_sync() -> None:
+def test_a_sync_during_close_waits_for_the_final_sync() -> None:
     disk = WatchedDisk()
     store = ShardStore(Path("/d"), clock=FakeClock(), files=disk)
     shard = store.open_shard(table(), 0, "a", primary_term=1, create=True)
@@ -282,7 +282,7 @@ def test_who_waits_for_a_write_while_its_shard_is_closed_is_answered_after_the_l
 
     syncing = threading.Thread(target=sync)
     syncing.start()
-    syncing.join(0.1)  # one that does not wait is over by now, or soon
+    syncing.join(0.1)  # long enough for a sync that does not wait to finish
     may_sync.set()
     syncing.join()
     closing.join()

@@ -1,4 +1,4 @@
-"""Leaves are what the subscript gives, whichever way they are made, stored or not."""
+"""Checks that sub-columns equal the result of the subscript operator for every implementation, stored or not."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def json_column(values: list[Any]) -> pa.Array:
 
 
 def subscript(value: Any, leaf: Subcolumn) -> Any:
-    """The leaf by its definition: key after key, arrays of objects element by element."""
+    """Compute a sub-column by its definition: key by key, and element by element in arrays of objects."""
     for key in leaf.path:
         if isinstance(value, list):
             value = [None if item is None else item.get(key) for item in value]
@@ -72,7 +72,7 @@ def subscript(value: Any, leaf: Subcolumn) -> Any:
     return json_value_as(value, leaf.type)
 
 
-def test_the_leaves_of_a_column_are_its_scalars_and_arrays_outside_of_ignored_objects() -> None:
+def test_the_subcolumns_of_a_column_are_its_scalars_and_arrays_outside_ignored_objects() -> None:
     assert [(leaf.source, leaf.type.name) for leaf in subcolumns_of(OBJECT)] == [
         ("c5['a']", "bigint"), ("c5['s']", "text"), ("c5['d']", "double precision"), ("c5['b']", "boolean"),
         ("c5['l']", "integer_array"), ("c5['n']['ts']", "timestamp with time zone"), ("c5['n']['r']", "real"),
@@ -83,7 +83,7 @@ def test_the_leaves_of_a_column_are_its_scalars_and_arrays_outside_of_ignored_ob
     ]  # fmt: skip
 
 
-def test_a_path_finds_the_leaf_that_the_column_has() -> None:
+def test_a_key_path_resolves_to_its_subcolumn() -> None:
     for column in (OBJECT, ARRAY):
         for leaf in subcolumns_of(column):
             assert subcolumn_at(leaf.base, column.type, leaf.path) == leaf
@@ -122,7 +122,7 @@ def test_shredding_gives_what_the_subscript_gives(values: list[Any]) -> None:
     leaves = list(subcolumns_of(OBJECT))
     column = json_column(values)
     for leaf, array in zip(leaves, shred(column, leaves), strict=True):
-        # Texts of both, so that NaN equals NaN.
+        # Compare reprs, so that NaN equals NaN.
         assert repr(from_arrow(array, leaf.type)) == repr([subscript(value, leaf) for value in values])
     if not any(value and "NaN" in value.values() for value in values):
         one, *others = (make(column, leaves) for make in WAYS.values())
@@ -130,7 +130,7 @@ def test_shredding_gives_what_the_subscript_gives(values: list[Any]) -> None:
             assert all(left.equals(right) for left, right in zip(one, other, strict=True))
 
 
-def test_many_leaves_are_made_by_what_is_there() -> None:
+def test_wide_sparse_objects_are_shredded_correctly() -> None:
     wide = object_of(tuple(Field(f"k{i}", BIGINT if i % 2 else TEXT) for i in range(200)))
     leaves = list(subcolumns_of(ColumnDefinition(oid=5, name="o", type=wide)))
     values = [
@@ -142,7 +142,7 @@ def test_many_leaves_are_made_by_what_is_there() -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.none() | st.lists(_items, max_size=3), min_size=1, max_size=8), st.integers(0, 2))
-def test_leaves_of_an_array_of_objects_are_arrays(values: list[Any], skipped: int) -> None:
+def test_subcolumns_of_an_array_of_objects_are_arrays(values: list[Any], skipped: int) -> None:
     leaves = list(subcolumns_of(ARRAY))
     column = json_column([[], *values]).slice(1).slice(skipped)
     values = values[skipped:]
@@ -151,14 +151,14 @@ def test_leaves_of_an_array_of_objects_are_arrays(values: list[Any], skipped: in
 
 
 @pytest.mark.parametrize("data_type", [DATE, numeric(10, 2), array_of(numeric(10, 2))])
-def test_kinds_that_arrow_does_not_parse_are_decoded(data_type: DataType) -> None:
+def test_types_that_arrow_cannot_parse_are_decoded_in_python(data_type: DataType) -> None:
     value = {DATE: 86_400_000, numeric(10, 2): "1.50"}.get(data_type, ["1.50", None])
     leaf = Subcolumn("c5", ("k",), data_type)
     (array,) = shred(json_column([{"k": value}, None, {"k": None}]), [leaf])
     assert from_arrow(array, data_type) == [value, None, None]
 
 
-def test_a_value_that_is_not_of_the_type_is_null_and_spoils_no_other() -> None:
+def test_a_value_of_the_wrong_type_becomes_null_without_affecting_others() -> None:
     leaf = Subcolumn("c5", ("k",), BIGINT)
     (array,) = shred(json_column([{"k": 1}, {"k": "x"}, {"k": {}}, {"k": 2}]), [leaf])
     assert array.to_pylist() == [1, None, None, 2]
@@ -182,7 +182,7 @@ SMALL = object_of((Field("a", BIGINT), Field("t", TEXT)))
 WIDER = object_of((*SMALL.fields, Field("late", BIGINT)))
 
 
-def test_a_leaf_is_read_before_and_after_a_refresh_and_from_a_segment_without_it(tmp_path: Path) -> None:
+def test_a_subcolumn_is_readable_from_the_buffer_and_from_segments_with_or_without_it(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1, "t": "x", "late": 7}, "2": None, "3": {"t": "z"}})
     assert shard.get(["1", "2", "3"], ["c2['a']", "c2['t']"]) == [(1, "x"), (None, None), (None, "z")]
@@ -199,7 +199,7 @@ def test_a_leaf_is_read_before_and_after_a_refresh_and_from_a_segment_without_it
     assert scanned(shard, sources) == [expected[0], expected[2], expected[3]]
 
 
-def test_a_merge_makes_the_leaves_that_its_segments_lack(tmp_path: Path) -> None:
+def test_a_merge_extracts_the_subcolumns_that_its_sources_lack(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1, "late": 7}, "2": {"a": 2}})
     shard.refresh()
@@ -214,7 +214,7 @@ def test_a_merge_makes_the_leaves_that_its_segments_lack(tmp_path: Path) -> None
     assert scanned(shard, ("_id", "c2['late']")) == [("1", 7), ("2", None), ("3", 9)]
 
 
-def test_statistics_of_leaves_skip_blocks_and_their_absence_does_not(tmp_path: Path) -> None:
+def test_blocks_are_skipped_by_subcolumn_statistics_only_where_these_exist(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1, "late": 5}})
     shard.refresh()
@@ -227,7 +227,7 @@ def test_statistics_of_leaves_skip_blocks_and_their_absence_does_not(tmp_path: P
     assert [row for batch in shard.scan(("_id",), ranges=late) for row in batch.column(0).to_pylist()] == ["1"]
 
 
-def test_leaves_survive_a_reopening(tmp_path: Path) -> None:
+def test_subcolumns_survive_reopening(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1}, "2": {"a": 2, "t": "é"}})
     shard.refresh()

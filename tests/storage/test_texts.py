@@ -1,4 +1,6 @@
-"""Texts that are not UTF-8: none gets into a log, and a shard that an earlier version let them into opens with all rows."""
+"""Checks that invalid UTF-8 never reaches a translog, and that shards in which an earlier version stored it open with
+all rows.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +17,8 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.plain_rows import PlainRow
 from tests.storage.shards import COLUMNS, insert, open_shard, rows, scanned, table
 
-#: Written by the version before texts were looked at: per codec a shard with two segments and a log, each with texts of
-#: other encodings among its rows. The second segment's texts are a dictionary.
+#: Written by the last version that did not validate strings. For each codec there is a shard with two segments and a
+#: translog, each containing strings in other encodings. The second segment's strings are dictionary-encoded.
 _DAMAGED = Path(__file__).parent / "fixtures" / "not_utf8.tar.gz"
 _EXPECTED = {
     0: "aaa",
@@ -35,12 +37,12 @@ _EXPECTED = {
 
 
 def undecoded(*texts: bytes) -> pa.StringArray:
-    """As Arrow's readers of JSON and Parquet make texts: without a look at them."""
+    """Return a string array without validating its bytes, as Arrow's JSON and Parquet readers do."""
     return pa.array(texts, pa.binary()).view(pa.string())
 
 
 @pytest.mark.parametrize("codec", ["default", "best_compression"])
-def test_a_shard_with_texts_of_another_encoding_opens_with_all_its_rows(tmp_path: Path, codec: str) -> None:
+def test_a_shard_with_invalid_utf8_opens_with_all_its_rows(tmp_path: Path, codec: str) -> None:
     with tarfile.open(_DAMAGED) as archive:
         archive.extractall(tmp_path, filter="data")
     shard = open_shard(tmp_path / codec, definition=table(settings={"codec": codec}), create=False)
@@ -50,12 +52,12 @@ def test_a_shard_with_texts_of_another_encoding_opens_with_all_its_rows(tmp_path
         assert {number: found[number] for number in _EXPECTED} == _EXPECTED
         ids = [f"k{number}" for number in _EXPECTED]
         assert shard.get(ids, ["c1", "c2"]) == list(_EXPECTED.items())
-        shard.optimize(max_num_segments=1)  # afterwards nothing has to be mended any more
+        shard.optimize(max_num_segments=1)  # repairs the strings permanently
     shard.close()
 
 
 @pytest.mark.parametrize("count", [1, 2, 1_000])
-def test_no_batch_with_a_text_that_is_not_utf8_is_logged(tmp_path: Path, count: int) -> None:
+def test_a_batch_with_invalid_utf8_is_not_logged(tmp_path: Path, count: int) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"old": (1, "x")}))
     position = shard.position
@@ -70,7 +72,7 @@ def test_no_batch_with_a_text_that_is_not_utf8_is_logged(tmp_path: Path, count: 
     shard.close()
 
 
-def test_lists_of_texts_are_looked_at_too(tmp_path: Path) -> None:
+def test_lists_of_strings_are_validated_too(tmp_path: Path) -> None:
     columns = (("ts", array_of(TEXT)),)
     shard = open_shard(tmp_path / "s", definition=table(columns))
     lists = pa.ListArray.from_arrays([0, 1, 2], undecoded(b"tea", b"Caf\xe9"))

@@ -1,4 +1,6 @@
-"""Deletes of a published table are remembered across flushes, restarts and power cuts; and no others."""
+"""Checks that only the deletes of a published table are kept, and that they survive flushes, restarts
+and power cuts.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ PUBLISHED = table(is_published=True)
 ALL = HashRange(4, 0, 4)
 
 
-def test_nothing_is_kept_of_a_table_without_mirrors(tmp_path: Path) -> None:
+def test_a_table_without_mirrors_keeps_no_tombstones(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "")}))
     shard.write(delete("a"))
@@ -27,7 +29,7 @@ def test_nothing_is_kept_of_a_table_without_mirrors(tmp_path: Path) -> None:
     assert not list((tmp_path / "s").glob(f"{PREFIX}*"))
 
 
-def test_a_delete_is_known_until_the_row_is_back_or_the_table_is_published_no_more(tmp_path: Path) -> None:
+def test_a_tombstone_is_kept_until_the_row_is_reinserted_or_the_table_is_unpublished(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({f"k{i}": (i, "") for i in range(5)}))
     shard.update_definition(PUBLISHED)
@@ -66,7 +68,7 @@ def test_tombstones_survive_flush_restart_and_power_cut() -> None:
     assert not [name for name in disk.names(directory) if name.startswith(PREFIX)]
 
 
-def test_a_damaged_file_of_tombstones_is_refused(tmp_path: Path) -> None:
+def test_a_corrupt_tombstones_file_is_refused(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=PUBLISHED)
     shard.write(insert({"a": (1, "")}))
     shard.write(delete("a"))
@@ -87,7 +89,7 @@ def test_a_damaged_file_of_tombstones_is_refused(tmp_path: Path) -> None:
         open_shard(tmp_path / "s", create=False)
 
 
-def test_their_number_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_tombstones_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TOMBSTONES_MAX", 10)
     shard = open_shard(tmp_path / "s", definition=PUBLISHED)
     cursors = []

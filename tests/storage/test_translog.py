@@ -1,4 +1,4 @@
-"""The writer of a translog: records that somebody waits for are gathered until a sync, all others are in the file at once."""
+"""Checks that the translog writer buffers awaited records until a sync and writes all others immediately."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cratepy.storage.translog import HEADER_BYTES, TranslogReader, TranslogWrite
 
 
 class Disk(RealFileSystem):
-    """Counts writes; they fail from some moment on, and it reserves nothing if it is told so."""
+    """A file system that counts writes, and can be made to fail them or to refuse preallocation."""
 
     def __init__(self, *, reserves: bool = True) -> None:
         self.writes = 0
@@ -49,7 +49,7 @@ def payloads(directory: Path) -> list[bytes]:
     return [bytes(record) for record in TranslogReader(memoryview(path.read_bytes()), path=str(path), generation=1)]
 
 
-def test_records_somebody_waits_for_are_written_by_the_sync_in_one_call(tmp_path: Path) -> None:
+def test_awaited_records_are_written_by_the_sync_in_one_call(tmp_path: Path) -> None:
     disk = Disk()
     log = started(disk, tmp_path)
     for number in range(5):
@@ -59,7 +59,7 @@ def test_records_somebody_waits_for_are_written_by_the_sync_in_one_call(tmp_path
     assert (disk.writes, payloads(tmp_path)) == (1, [b"0", b"1", b"2", b"3", b"4"])
 
 
-def test_a_record_nobody_waits_for_takes_those_before_it_along(tmp_path: Path) -> None:
+def test_a_record_that_is_not_awaited_also_writes_the_buffered_ones(tmp_path: Path) -> None:
     disk = Disk()
     log = started(disk, tmp_path)
     log.append(b"a", is_awaited=True)
@@ -71,7 +71,9 @@ def test_a_record_nobody_waits_for_takes_those_before_it_along(tmp_path: Path) -
     assert (tmp_path / "translog-1").stat().st_size == log.end
 
 
-def test_big_records_and_too_many_are_written_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_records_and_too_many_records_are_written_immediately(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "TRANSLOG_GATHERED_MAX", 2)
     log = started(Disk(), tmp_path)
     for number in range(3):
@@ -81,7 +83,7 @@ def test_big_records_and_too_many_are_written_at_once(tmp_path: Path, monkeypatc
     assert payloads(tmp_path)[3:] == [b"x" * 20_000]
 
 
-def test_reserving_more_space_loses_no_gathered_record(tmp_path: Path) -> None:
+def test_preallocating_more_space_loses_no_buffered_record(tmp_path: Path) -> None:
     log = started(Disk(), tmp_path)
     wanted = [b"%4d" % number * 1_000 for number in range(100)]
     for payload in wanted:
@@ -91,7 +93,7 @@ def test_reserving_more_space_loses_no_gathered_record(tmp_path: Path) -> None:
     assert payloads(tmp_path) == wanted
 
 
-def test_without_reserved_space_a_full_disk_is_found_by_the_write_and_refuses_it(tmp_path: Path) -> None:
+def test_without_preallocation_a_full_disk_refuses_the_append(tmp_path: Path) -> None:
     disk = Disk(reserves=False)
     log = started(disk, tmp_path)
     log.append(b"a", is_awaited=True)
@@ -107,7 +109,7 @@ def test_without_reserved_space_a_full_disk_is_found_by_the_write_and_refuses_it
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
-def test_a_gathered_record_that_cannot_be_written_is_as_final_as_a_failed_sync(tmp_path: Path, number: int) -> None:
+def test_failing_to_write_a_buffered_record_counts_as_a_failed_sync(tmp_path: Path, number: int) -> None:
     disk = Disk()
     log = started(disk, tmp_path)
     log.append(b"a", is_awaited=True)

@@ -1,1 +1,6 @@
-"""Snapshots at rest: what a repository holds, and how shards get there and back."""
+"""Stores snapshots in repositories.
+
+Start with `layout.py`, which describes what a repository contains. `object_store.py` is the interface to the storage,
+implemented by `directories.py` and `remote.py`. `transfer.py` copies shard files, and `cleaning.py` removes those that
+no snapshot needs.
+"""

@@ -1,12 +1,14 @@
-"""Removing what no snapshot needs, while others may be at work: claims, and the rule that keeps files of snapshots to come.
+"""Removes the repository objects that no snapshot needs, without endangering snapshots in progress.
 
-A snapshot relies on files that are in the repository already, long before its head names them. So whoever makes one, and whoever cleans,
-first writes a **claim**, and then looks for claims of the other kind. Of two who begin at the same time at least one sees the other: who
-cleans gives up at once, who makes a snapshot waits. What is not cleaned now is found by the next cleaning.
+A snapshot relies on files already in the repository long before its head lists them. So both snapshots and cleanups
+first write a **claim** (a lease object) and then look for claims of the other kind. If two start at the same time, at
+least one sees the other: a cleanup gives up immediately, and a snapshot waits. The next cleanup removes whatever was
+skipped.
 
-A claim is written anew every ``REPOSITORY_CLAIM_RENEWED_S``, and is over when it was not for ``REPOSITORY_CLAIM_S``, by the clock of the
-place: nobody has to know whether its maker is dead or only slow. Who was slow knows by his own clock that his claim may be over, and does
-nothing that relies on it. This holds between clusters, too, and between a master and its successor.
+A claim is renewed every ``REPOSITORY_CLAIM_RENEWED_S`` and expires after ``REPOSITORY_CLAIM_S`` by the repository's
+clock, so there is no need to know whether its owner is dead or just slow. A slow owner knows from its own clock that
+the claim may have expired, and stops relying on it. This also works between clusters, and between a master and its
+successor.
 """
 
 from __future__ import annotations
@@ -27,18 +29,20 @@ ClaimKind = Literal["snapshot", "cleaning"]
 
 
 class Claim:
-    """One who makes a snapshot or cleans. For worker threads."""
+    """A lease object in the repository that announces a running snapshot or cleanup. Use it on worker threads."""
 
     def __init__(self, store: ObjectStore, kind: ClaimKind, *, id: str, clock: Clock) -> None:
         self._store = store
         self._clock = clock
         self._key = f"{CLAIMS}/{kind}-{id}"
-        #: When it was written for the last time, at the earliest.
+        #: The time just before the claim was last written.
         self._written_at: float | None = None
         self._was_late = False
 
     def renew(self) -> None:
-        """Write it, for the first time or again. One that may have been over in between stays void: somebody may have cleaned."""
+        """Write or renew the claim. If it may have expired meanwhile it stays invalid, because a
+        cleanup may have run.
+        """
         begun_at = self._clock.monotonic()
         self._was_late = self._was_late or self._is_late
         self._store.put(self._key, [b"claimed"], len(b"claimed"))
@@ -46,25 +50,29 @@ class Claim:
 
     @property
     def _is_late(self) -> bool:
-        # A request that begins now may still be on its way when it is given up.
+        """Return True if the claim could expire before a request that starts now has finished."""
+        # Allow for a request that starts now and is still in flight when it times out.
         good_s = limits.REPOSITORY_CLAIM_S - limits.REPOSITORY_RETRY_S - limits.REPOSITORY_REQUEST_S
         return self._written_at is not None and self._clock.monotonic() - self._written_at >= good_s
 
     @property
     def is_due(self) -> bool:
-        """Whether it is time to renew it."""
+        """Return True if it is time to renew the claim."""
         written_at = self._written_at
         return written_at is None or self._clock.monotonic() - written_at >= limits.REPOSITORY_CLAIM_RENEWED_S
 
     def check(self) -> None:
-        """Raises RepositoryFailed if others may think that it is over."""
+        """Raise RepositoryFailed if others may consider the claim expired."""
         if self._was_late or self._is_late:
             raise RepositoryFailed(
                 f"this node was too slow to say that it uses the repository (every {limits.REPOSITORY_CLAIM_RENEWED_S:g} s)"
             )
 
     def others(self, kind: ClaimKind) -> list[str]:
-        """Claims of this kind that hold, its own excepted. Renews it, because its age is what others are compared with."""
+        """Return the names of the other unexpired claims of this kind.
+
+        Renews this claim first, as its timestamp is the reference.
+        """
         self.renew()
         found = {one.name: one for one in self._store.names(CLAIMS)}
         own = found.get(self._key)
@@ -84,7 +92,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Cleaned:
-    """What a cleaning has removed, or why it has not."""
+    """The result of a cleanup: the number and size of the removed objects, or the reason why it was skipped."""
 
     objects: int
     bytes: int
@@ -92,7 +100,10 @@ class Cleaned:
 
 
 def clean(library: SnapshotLibrary, *, id: str, clock: Clock) -> Cleaned:
-    """Remove every file that no snapshot has. Returns at once if somebody makes a snapshot. Raises RepositoryFailed."""
+    """Remove every object that no snapshot needs.
+
+    Does nothing if a snapshot is in progress. Raises RepositoryFailed.
+    """
     claim = Claim(library.store, "cleaning", id=id, clock=clock)
     try:
         if at_work := claim.others("snapshot"):
@@ -100,7 +111,7 @@ def clean(library: SnapshotLibrary, *, id: str, clock: Clock) -> Cleaned:
         try:
             return _remove_unneeded(library, claim)
         except ObjectDamaged as error:
-            return Cleaned(0, 0, f"{error.message}, so that nobody knows which files it needs. Drop that snapshot")
+            return Cleaned(0, 0, f"{error.message}, so the files that it needs are unknown. Drop that snapshot")
     finally:
         claim.release()
 
@@ -108,7 +119,7 @@ def clean(library: SnapshotLibrary, *, id: str, clock: Clock) -> Cleaned:
 def _remove_unneeded(library: SnapshotLibrary, claim: Claim) -> Cleaned:
     needed = _needed(library, claim)
     store = library.store
-    # RowVersions are removed by who drops a snapshot; here only what a crash has left of writing one.
+    # Dropping a snapshot removes its head. Here, remove only the unfinished heads that a crash left.
     unfinished = (found for found in store.names(HEADS) if ".tmp-" in found.name)
     others = itertools.chain(store.names(DATA), store.names(CONTENTS), _claims_that_are_over(store))
     unneeded = itertools.chain(unfinished, (found for found in others if found.name not in needed))
@@ -124,7 +135,7 @@ def _remove_unneeded(library: SnapshotLibrary, claim: Claim) -> Cleaned:
 
 
 def _needed(library: SnapshotLibrary, claim: Claim) -> set[str]:
-    """Names of all objects that snapshots have. Raises ObjectDamaged."""
+    """Return the names of all objects that existing snapshots refer to. Raises ObjectDamaged."""
     needed = set[str]()
     for key in library.head_keys():
         if claim.is_due:
@@ -132,7 +143,7 @@ def _needed(library: SnapshotLibrary, claim: Claim) -> set[str]:
         try:
             head = library.head(key)
         except ObjectMissing:
-            continue  # It was dropped since.
+            continue  # The snapshot was dropped meanwhile.
         needed.add(head.contents)
         for manifest in library.contents(head).shards:
             needed.update(data_names(manifest).values())
@@ -140,6 +151,7 @@ def _needed(library: SnapshotLibrary, claim: Claim) -> set[str]:
 
 
 def _claims_that_are_over(store: ObjectStore) -> Iterator[StoredObject]:
+    """Return the claims that are older than the newest claim by more than twice the claim lifetime."""
     found = list(store.names(CLAIMS))
     newest = max((one.modified_s for one in found), default=0.0)
     return (one for one in found if one.modified_s < newest - 2 * limits.REPOSITORY_CLAIM_S)

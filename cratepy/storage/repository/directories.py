@@ -1,7 +1,7 @@
-"""A repository in a directory, on a disk that all nodes have mounted.
+"""Implements a repository in a directory that all nodes have mounted.
 
-Our own instead of obstore's, because that one does not sync what it writes: a power cut could leave a snapshot that was reported as complete
-without its files. An object is written beside its name, synced and renamed; then the directory is synced.
+obstore's local store does not sync what it writes, so a power cut could leave a completed snapshot without its files.
+Here, an object is written to a temporary name, synced and renamed, and then the directory is synced.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from cratepy.errors import RepositoryFailed
 from cratepy.storage.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.repository.objects import ObjectMissing, StoredObject
 
-#: Between the name of an object and the number of who writes it. What a crash leaves of such a file is cleaned up as any other.
+#: Separates an object's name from the writer id in a temporary file name. Cleanup removes such files after a crash.
 _UNFINISHED: Final = ".tmp-"
 
 
 class DirectoryStore:
-    """See the module. ``writer`` is a text that no other store of this directory has."""
+    """An object store in a local directory. ``writer`` must be unique among all stores that use the directory."""
 
     def __init__(self, path: Path, *, writer: str, files: FileSystem | None = None) -> None:
         self._path = path
         self._writer = writer
-        #: Two threads may write the same object.
+        #: Makes temporary names unique, because two threads may write the same object.
         self._attempts = itertools.count()
         self._files = RealFileSystem() if files is None else files
 
@@ -85,7 +85,7 @@ class DirectoryStore:
                 try:
                     found = path.stat()
                 except FileNotFoundError:
-                    continue  # Somebody has just removed it.
+                    continue  # The file was removed concurrently.
                 except OSError as error:
                     raise _failed(path, error) from error
                 yield StoredObject(path.relative_to(self._path).as_posix(), found.st_size, found.st_mtime)
@@ -103,7 +103,10 @@ class DirectoryStore:
             self._remove_empty(folder)
 
     def _remove_empty(self, folder: Path) -> None:
-        """Directories that have become empty; one that somebody writes to just then stays, or is made again by who writes."""
+        """Remove a directory and its parents while they are empty.
+
+        A concurrent writer either keeps one non-empty or recreates it.
+        """
         while folder != self._path:
             try:
                 os.rmdir(folder)

@@ -1,11 +1,11 @@
-"""Keeps the node's own cloud credentials and settings from the object store library."""
+"""Hides the node's own cloud credentials and settings from the object store library."""
 
 from __future__ import annotations
 
 import os
 from typing import Final
 
-#: The builders of the Rust crate ``object_store`` read every variable with one of these beginnings (``from_env``).
+#: The builders of the Rust crate ``object_store`` read every variable with one of these prefixes (``from_env``).
 _PREFIXES: Final = ("AWS_", "AZURE_", "GOOGLE_", "SERVICE_ACCOUNT", "IDENTITY_", "MSI_")
 
 

@@ -1,16 +1,14 @@
-"""What is where in a repository, and how snapshots are found, read and written.
+"""Defines the layout of a repository, and lists, reads and writes its snapshots.
 
-::
+  snapshots/<name>.<id>    the snapshot's head: a small summary, written last; it commits the snapshot
+  contents/<id>-<attempt>  the table definitions and the file list of each shard
+  data/<table uuid>/<shard>/<segment>/<file>-<size>-<checksum>
+                           unchanged segment files, shared by all snapshots that contain them
+  claims/…                 running snapshots and cleanups; see ``cleaning.py``
+  index                    the names of all heads, for locations that cannot be listed (``url``)
 
-    snapshots/<name>.<id>            the snapshot's head: small, written last; with it the snapshot is there
-    contents/<id>-<attempt>          what it is made of: definitions of tables, and the files of each shard
-    data/<table uuid>/<shard>/<segment>/<file>-<size>-<checksum>
-                                     files of segments, as they are in the shard; shared by all snapshots that have them
-    claims/…                         who is at work: see :mod:`cleaning`
-    index                            the names of all heads, for places that cannot list theirs (``url``)
-
-Every object is written once and whole, ``index`` excepted, which nobody relies on who can list. So there is nothing that a crash could
-leave half changed: a snapshot without a head is none, and its files are cleaned away.
+Every object except ``index`` is written once and atomically, and ``index`` is used only where listing is impossible. A
+crash therefore leaves nothing half changed: a snapshot without a head does not exist, and cleanup removes its files.
 """
 
 from __future__ import annotations
@@ -44,7 +42,10 @@ _INDEX: Final = b"CRPYINDX"
 
 
 class SnapshotPart(msgspec.Struct, frozen=True):
-    """A table without partitions, or a partition (``values``: as texts), as the system tables show it."""
+    """An unpartitioned table or one partition in a snapshot, as the system tables show it.
+
+    ``values`` are the partition values as strings.
+    """
 
     name: RelationName
     entry: str
@@ -52,11 +53,11 @@ class SnapshotPart(msgspec.Struct, frozen=True):
 
 
 class SnapshotHead(msgspec.Struct, frozen=True, kw_only=True):
-    """What can be told of a snapshot without looking into it."""
+    """The summary of a snapshot, which can be read without loading its contents."""
 
     id: str
     name: str
-    #: Of the program, as clients see it.
+    #: The server version, as reported to clients.
     version: str
     cluster_uuid: str
     started_ms: int
@@ -68,15 +69,15 @@ class SnapshotHead(msgspec.Struct, frozen=True, kw_only=True):
     total_shards: int
     failures: tuple[str, ...]
     has_global_state: bool
-    #: The object that holds the :class:`SnapshotContents`, and its size.
+    #: The name and size of the object that holds the :class:`SnapshotContents`.
     contents: str
     contents_bytes: int
 
 
 class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
-    """What is in a snapshot. Shards that are missing in ``shards`` have failed."""
+    """The metadata and shard manifests of a snapshot. A shard that is missing from ``shards`` failed."""
 
-    #: Tables, and their partitions behind them.
+    #: The tables, followed by their partitions.
     tables: tuple[TableDefinition, ...]
     shards: tuple[Manifest, ...]
     views: tuple[ViewDefinition, ...] = ()
@@ -86,19 +87,19 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     objects: tuple[CatalogObject, ...] = ()
 
 
-#: Made once and here: see :mod:`cratepy.storage.manifest`.
+#: Created at import for thread safety; see :mod:`cratepy.storage.manifest`.
 _heads: Final = msgspec.msgpack.Decoder(SnapshotHead)
 _contents: Final = msgspec.msgpack.Decoder(SnapshotContents)
 _names: Final = msgspec.msgpack.Decoder(tuple[str, ...])
 
-#: Columns, their places and ids: together 96 bits of checksums.
+#: A segment's folder is named after the checksums of its first three files (columns, meta, ids), 96 bits in total.
 _NAMING_FILES: Final = 3
 _PLAIN: Final = re.compile(r"[a-z0-9_-]")
 _ESCAPED: Final = re.compile(r"=([0-9a-f]{2})")
 
 
 def object_name(text: str) -> str:
-    """A text as part of an object's name: ``=`` and two hexadecimal digits for each byte that is not plain."""
+    """Escape a string for use in an object name, writing each unsafe byte as ``=`` and two hexadecimal digits."""
     return "".join(c if _PLAIN.match(c) else "".join(f"={byte:02x}" for byte in c.encode()) for c in text)
 
 
@@ -107,7 +108,7 @@ def head_key(name: str, snapshot_id: str) -> str:
 
 
 def name_of(key: str) -> str:
-    """The snapshot's name in the name of its head."""
+    """Return the snapshot name encoded in the key of its head."""
     written = key.removeprefix(f"{HEADS}/").rpartition(".")[0]
     pieces = _ESCAPED.split(written)
     data = b"".join(bytes.fromhex(piece) if place % 2 else piece.encode() for place, piece in enumerate(pieces))
@@ -115,16 +116,18 @@ def name_of(key: str) -> str:
 
 
 class SnapshotLibrary:
-    """The snapshots of a repository. For worker threads; raises RepositoryFailed."""
+    """Reads and writes the snapshots of a repository. Use it on worker threads. Methods raise RepositoryFailed."""
 
     def __init__(self, store: ObjectStore, *, is_indexed: bool = False, is_packed: bool = True) -> None:
-        """``is_indexed``: the place cannot list its objects, so its index is believed."""
+        """Wrap an object store. ``is_indexed`` means that it cannot list objects, so its ``index`` object is used
+        instead.
+        """
         self.store = store
         self._is_indexed = is_indexed
         self._is_packed = is_packed
 
     def head_keys(self) -> list[str]:
-        """Names of the heads of all snapshots, sorted."""
+        """Return the keys of all snapshot heads, sorted."""
         if not self._is_indexed:
             return sorted(found.name for found in self.store.names(HEADS) if ".tmp-" not in found.name)
         try:
@@ -134,27 +137,30 @@ class SnapshotLibrary:
         return list(unseal(_INDEX, data, _names, name=INDEX, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX))
 
     def head_keys_named(self, name: str) -> list[str]:
-        """Those of this name: one, unless two clusters have made one at the same time."""
+        """Return the head keys of the snapshots with this name.
+
+        There are several only if two clusters created them concurrently.
+        """
         start = f"{HEADS}/{object_name(name)}."
         return [key for key in self.head_keys() if key.startswith(start)]
 
     def head(self, key: str) -> SnapshotHead:
-        """Raises ObjectMissing, ObjectDamaged."""
+        """Read the snapshot head with this key. Raises ObjectMissing and ObjectDamaged."""
         data = self.store.get(key, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
         return unseal(_HEAD, data, _heads, name=key, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
 
     def heads(self) -> Iterator[tuple[str, SnapshotHead | CrateError]]:
-        """Each with its key; for a damaged one, why it cannot be read."""
+        """Yield (key, head) for every snapshot, with the error in place of the head if it is corrupt."""
         for key in self.head_keys():
             try:
                 yield key, self.head(key)
             except ObjectDamaged as error:
                 yield key, error
             except ObjectMissing:
-                continue  # It was dropped since.
+                continue  # The snapshot was dropped meanwhile.
 
     def contents(self, head: SnapshotHead) -> SnapshotContents:
-        """Raises ObjectDamaged: also if it is not there."""
+        """Read the contents of a snapshot. Raises ObjectDamaged if they are corrupt or missing."""
         name = head.contents
         try:
             data = self.store.get(name, bytes_max=head.contents_bytes)
@@ -171,9 +177,11 @@ class SnapshotLibrary:
         describe: Callable[[str, int], SnapshotHead],
         check: Callable[[], None],
     ) -> None:
-        """Make the snapshot: its files have to be there. ``describe`` is given the name and size of the contents.
+        """Commit a snapshot by writing its contents and then its head. Its data files must already be in the
+        repository.
 
-        ``check`` raises if the files may have been cleaned away; then there is no snapshot.
+        ``describe`` builds the head from the name and size of the contents object. ``check`` raises if a cleanup may
+        have removed the files, in which case no snapshot is created.
         """
         data = seal(_CONTENTS, contents, is_packed=self._is_packed)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
@@ -190,7 +198,10 @@ class SnapshotLibrary:
             raise
 
     def write_index(self) -> None:
-        """After every change: for who reads the repository through a web server."""
+        """Rewrite the ``index`` object.
+
+        Call it after every change, for readers that access the repository through a web server.
+        """
         data = seal(_INDEX, self.head_keys(), is_packed=False)
         self.store.put(INDEX, [data], len(data))
 
@@ -200,7 +211,10 @@ def shard_folder(manifest: Manifest) -> str:
 
 
 def data_names(manifest: Manifest) -> Mapping[str, str]:
-    """File of a shard → its object. A segment is known by the checksums of all its files, so that no two share a name by chance."""
+    """Map each file of a shard to its object name.
+
+    The names include checksums, so that different segments do not collide.
+    """
     folder = shard_folder(manifest)
     names: dict[str, str] = {}
     for segment in manifest.segments:

@@ -1,7 +1,7 @@
-"""What a repository needs of the place where it is: whole objects under names.
+"""Defines the object store interface that a repository needs: whole objects stored under names.
 
-The seam between the rules of repositories (:mod:`layout`, :mod:`cleaning`) and directories, S3 and the like. Names are made of letters,
-digits, ``-``, ``_``, ``.``, ``=`` and ``/``, which all of them take as they are.
+It separates the repository logic from directories, S3 and other backends. Names consist of letters, digits, ``-``,
+``_``, ``.``, ``=`` and ``/``, which every backend accepts unchanged.
 """
 
 from __future__ import annotations
@@ -14,16 +14,19 @@ from cratepy.records import dataclass
 
 
 class ObjectMissing(Exception):
-    """There is no object of that name."""
+    """No object with that name exists."""
 
 
 class ObjectDamaged(RepositoryFailed):
-    """An object is there, and its bytes are not those that were written."""
+    """An object exists, but its contents are corrupt."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredObject:
-    """``modified_s``: when it was written, by the clock of the place; only differences to others there mean anything."""
+    """An entry in an object listing.
+
+    ``modified_s`` uses the store's clock, so compare it only with other objects in that store.
+    """
 
     name: str
     size: int
@@ -31,25 +34,25 @@ class StoredObject:
 
 
 class ObjectStore(Protocol):
-    """All methods block, are for worker threads, and raise RepositoryFailed when the place does not do what it should.
+    """The storage backend of a repository. Written objects must be immediately readable and listable by all clients.
 
-    What was written can be read and listed at once, by everybody.
+    All methods block, so use worker threads. They raise RepositoryFailed if the backend fails.
     """
 
     def put(self, name: str, pieces: Iterable[bytes], size: int) -> None:
-        """Write an object, or write it anew: afterwards it is there whole and durable, or as it was before.
+        """Create or replace an object atomically and durably. ``size`` is the total size of the chunks.
 
-        ``size``: bytes of all pieces together. What iterating raises is raised, and nothing is written.
+        If iterating over the chunks raises, the error propagates and nothing is written.
         """
 
     def get(self, name: str, *, bytes_max: int) -> bytes:
-        """A whole object. Raises ObjectMissing; RepositoryFailed if it is longer than that."""
+        """Return an object's contents. Raises ObjectMissing, or RepositoryFailed if it is larger than ``bytes_max``."""
 
     def pieces(self, name: str, size: int) -> Iterator[bytes]:
-        """An object of that size in pieces of bounded length. Raises ObjectMissing."""
+        """Yield an object of the given total size in chunks of bounded length. Raises ObjectMissing."""
 
     def names(self, folder: str) -> Iterator[StoredObject]:
-        """All objects below a folder, in any order; none if there is no such folder."""
+        """Yield all objects below a folder in any order, or none if the folder does not exist."""
 
     def delete(self, names: Sequence[str]) -> None:
-        """Remove objects; those that are gone already are fine."""
+        """Delete objects, ignoring those that do not exist."""

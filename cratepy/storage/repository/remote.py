@@ -1,9 +1,9 @@
-"""Repositories that are reached by HTTP: S3 and what speaks its protocol, Azure's blobs, Google's storage, plain web servers.
+"""Implements repositories that are accessed over HTTP: S3 and compatible stores, Azure Blob Storage, Google Cloud
+Storage and web servers.
 
-In: a :class:`Repository` of such a type. Out: an object store over the library ``obstore``, which signs, retries with growing pauses and
-cuts big objects into parts. Source of its behaviour: https://developmentseed.org/obstore/latest/. It is imported by the first repository.
-
-Every error is told without the credentials, and without the library's own error behind it, which may show them.
+It uses ``obstore`` (https://developmentseed.org/obstore/latest/), which signs requests, retries with backoff and
+uploads large objects in parts. The library is imported on first use. Errors are reported with credentials masked and
+without the library's exception as their cause, since that may contain them.
 """
 
 from __future__ import annotations
@@ -23,14 +23,17 @@ from cratepy.storage.repository.objects import ObjectMissing, StoredObject
 if TYPE_CHECKING:
     from obstore.store import ObjectStore as Library
 
-#: S3 takes at most 10,000 parts of an object, and none smaller than 5 MB but the last.
+#: S3 allows at most 10,000 parts per object, each of at least 5 MB except the last.
 _PARTS_MAX: Final = 9_000
 _PART_BYTES_MIN: Final = 5 * limits.MIB
 _STORAGE_CLASS: Final = "Storage-Class"
 
 
 class RemoteStore:
-    """Sends every request through the proxy at ``proxy_url``; ``proxy_failure`` says why that could not connect."""
+    """An object store accessed over HTTP through the proxy at ``proxy_url``.
+
+    ``proxy_failure`` returns why the proxy could not connect.
+    """
 
     def __init__(self, repository: Repository, *, proxy_url: str, proxy_failure: Callable[[], str] = str) -> None:
         self._proxy_failure = proxy_failure
@@ -42,7 +45,7 @@ class RemoteStore:
         self._attributes: dict[Any, str] = {} if storage_class is None else {_STORAGE_CLASS: str(storage_class).upper()}
         try:
             self._library = _library(repository, proxy_url)
-        except Exception as error:  # whatever the library says of the settings; its classes are no common ones
+        except Exception as error:  # the library's errors for bad settings have no common base class
             raise self._failed(error) from None
 
     def put(self, name: str, pieces: Iterable[bytes], size: int) -> None:
@@ -107,7 +110,7 @@ class RemoteStore:
                 for found in page:
                     yield StoredObject(found["path"], found["size"], found["last_modified"].timestamp())
         except FileNotFoundError:
-            return  # so says an emptied bucket of some servers
+            return  # some servers report an empty bucket this way
         except Exception as error:
             raise self._failed(error) from None
 
@@ -123,6 +126,7 @@ class RemoteStore:
             raise self._failed(error) from None
 
     def _failed(self, error: Exception) -> RepositoryFailed:
+        """Convert a library error to RepositoryFailed, masking the repository's secrets."""
         text = self._proxy_failure() or str(error).partition("\n\nDebug source:")[0]
         for secret in self._secrets:
             for written in {secret, secret.replace("\\n", "\n"), quote(secret, safe=""), quote(secret)}:
@@ -131,6 +135,7 @@ class RemoteStore:
 
 
 def _library(repository: Repository, proxy_url: str) -> Library:
+    """Create the obstore store for a repository, with all requests going through the proxy."""
     hide_cloud_variables()
     settings = repository.settings
     prefix = str(settings.get("base_path") or "").strip("/") or None
@@ -214,7 +219,7 @@ def _gcs(repository: Repository, prefix: str | None, options: dict[str, Any]) ->
     account = {
         "type": "service_account",
         **{name: settings[name] for name in ("private_key_id", "client_id", "client_email")},
-        # Statements often have the key as it stands in Google's file, with \n for ends of lines.
+        # Statements often contain the key as it appears in Google's JSON file, with \n for line breaks.
         "private_key": str(settings["private_key"]).replace("\\n", "\n"),
     }
     config: dict[str, Any] = {"service_account_key": json.dumps(account)}

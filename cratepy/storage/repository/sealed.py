@@ -1,8 +1,9 @@
-"""Small objects of a repository that say what is in it: with a format, a length and a checksum, packed or not.
+"""Wraps a repository's metadata objects in an envelope with a format version, length, checksum and optional
+compression.
 
-    magic (8) | format (u32) | is packed (u32) | length of the content (u64) | crc32c of all before and all behind (u32) | content
+  magic (8) | format (u32) | is compressed (u32) | content length (u64) | crc32c of the rest (u32) | content
 
-Its own module because a damaged object must never be taken for another snapshot, and a newer one never for a damaged one.
+This ensures that a corrupt object is never mistaken for another snapshot, nor a newer format for corruption.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _CHECKSUM: Final = struct.Struct("<I")
 
 
 def seal(magic: bytes, content: Any, *, is_packed: bool) -> bytes:
-    """The bytes of an object."""
+    """Serialize ``content`` with msgpack, optionally compress it, and prepend the header and checksum."""
     data = msgspec.msgpack.encode(content)
     header = _HEADER.pack(magic, FORMAT, is_packed, len(data))
     body = pa.compress(data, codec="zstd", asbytes=True) if is_packed else data
@@ -33,7 +34,10 @@ def seal(magic: bytes, content: Any, *, is_packed: bool) -> bytes:
 
 
 def unseal(magic: bytes, data: bytes, decoder: msgspec.msgpack.Decoder[T], *, name: str, bytes_max: int) -> T:
-    """What was sealed. Raises ObjectDamaged; RepositoryFailed for a format of a later version."""
+    """Verify and decode the bytes made by :func:`encode_envelope`.
+
+    Raises ObjectDamaged, or RepositoryFailed for a newer format.
+    """
     start = _HEADER.size + _CHECKSUM.size
     if len(data) < start or data[: len(magic)] != magic:
         raise ObjectDamaged(f"{name} is damaged: it does not begin as it should")

@@ -1,7 +1,7 @@
-"""The files of a shard on their way to a repository and back, each with its checksum.
+"""Copies the files of a shard to and from a repository, verifying their checksums.
 
-In: the manifest of a copy whose files are held, or of a snapshot. Out: objects, or a copy that opens as of that flush. What is there
-already is not sent or fetched again. For worker threads; ``pace`` is called with the bytes that are about to go, and may wait or raise.
+Files that already exist at the destination are skipped. Use it on worker threads. ``pace`` is called with the size of
+each chunk before it is passed on, and may block or raise.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Pace = Callable[[int], None]
 
 @dataclass(frozen=True, slots=True)
 class ShardFile:
-    """A file of a shard, and the object that holds it."""
+    """A shard file and the name of the repository object that stores it."""
 
     name: str
     object: str
@@ -31,19 +31,22 @@ class ShardFile:
 
 
 def shard_files(manifest: Manifest) -> list[ShardFile]:
-    """All files of a shard."""
+    """Return every file that a shard's manifest lists, with its object name."""
     objects = data_names(manifest)
     return [ShardFile(name, objects[name], entry) for name, entry in files_of(manifest)]
 
 
 def missing_files(store: ObjectStore, manifest: Manifest) -> list[ShardFile]:
-    """Files that the repository does not have, or not whole. Good only while a claim holds."""
+    """Return the shard files that are missing or incomplete in the repository.
+
+    The result is valid only while a claim is held.
+    """
     sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
     return [file for file in shard_files(manifest) if sizes.get(file.object) != file.entry.size]
 
 
 def send_file(store: ObjectStore, file: ShardFile, pieces: Iterable[bytes], *, pace: Pace) -> None:
-    """Raises ShardFailed if the disk gives other bytes than were written; then the repository does not have the file."""
+    """Upload a shard file. If its checksum does not match, raise ShardFailed and store nothing."""
 
     def checked() -> Iterator[bytes]:
         size = checksum = 0
@@ -61,7 +64,7 @@ def send_file(store: ObjectStore, file: ShardFile, pieces: Iterable[bytes], *, p
 
 
 def fetch_file(store: ObjectStore, file: ShardFile, copy: IncomingCopy, *, pace: Pace) -> None:
-    """Raises RepositoryFailed if the file is not there or not what it was."""
+    """Download a shard file into an incoming copy. Raises RepositoryFailed if it is missing or corrupt."""
     received = 0
     try:
         for piece in store.pieces(file.object, file.entry.size):
@@ -79,5 +82,8 @@ def fetch_file(store: ObjectStore, file: ShardFile, copy: IncomingCopy, *, pace:
 
 
 def restored_manifest(manifest: Manifest, *, table_uuid: str) -> Manifest:
-    """The manifest for a new table: all its rows are confirmed, as there is no other copy that could lack one."""
+    """Return a snapshot's manifest adapted to the restored table.
+
+    All its operations count as replicated, as there is no other copy.
+    """
     return msgspec.structs.replace(manifest, table_uuid=table_uuid, local_checkpoint=manifest.max_seq_no)

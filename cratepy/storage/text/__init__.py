@@ -1,5 +1,5 @@
-"""Text indexes of a shard: built beside each segment, searched together.
+"""Builds a full-text index for each segment and searches a shard's indexes as one.
 
-In: segments, the table's definition, queries. Out: more files of a segment; rows and scores. tantivy lives here and nowhere
-else. Its ways that shaped this package are in ``docs/decisions/0010``.
+Start with `shard_text.py`, then read `building.py` for indexing, and `view.py` and `searching.py` for searches. This is
+the only package that uses tantivy; ``docs/decisions/0010`` describes how its behaviour shaped the design.
 """

@@ -1,18 +1,19 @@
-"""Analyzers of the index: definitions turned into what tantivy registers and what is done to texts before.
+"""Turns analyzer definitions into tantivy analyzers plus the preprocessing that is done in Python.
 
-In: an :class:`~cratepy.model.search.AnalyzerDefinition`. Out: an :class:`Analyzer`: what to give to a document for a text,
-and the tokens of a query's text; both the same way, so they meet. Three ways, fastest first:
+Documents and queries go through the same :class:`Analyzer`, so their tokens match. There are three modes, fastest
+first:
 
-    words    the tokenizer's words, joined with blanks; tantivy splits at blanks and applies the filters
-    whole    the text is one token; tantivy applies the filters
-    tokens   everything here, token by token; tantivy gets tokens with positions (a sixth of the speed)
+  words   our tokenizer's words are joined with spaces; tantivy splits them and applies the filters
+  whole   the text is one token; tantivy applies the filters
+  tokens  all analysis runs in Python; tantivy receives tokens with positions (a sixth of the speed)
 
-What one text may cost is bounded (:mod:`cratepy.functions.analysis.bounds`). Writers ask :meth:`Analyzer.check` first, so such
-a text is refused when it is written. An index is built long after its rows were acknowledged, on every copy, on machines that
-may be busier than the writer's; there a text that costs too much all the same has no words in the index: the row stays, and
-no MATCH finds it by them.
+The cost of analyzing one text is limited (:mod:`cratepy.functions.analysis.bounds`), and writers call
+:meth:`Analyzer.check` to refuse a text that exceeds it. Indexes are built long after the write, on every copy and
+possibly on busier machines. If a text exceeds the limit then, the row is kept but that text is not indexed, so no MATCH
+finds it.
 
-Several texts of one row (arrays, indexes over several columns) always go as tokens, with Lucene's gap of 100 positions.
+Multiple texts of one row (arrays, indexes over several columns) are always passed as tokens, with Lucene's gap of 100
+positions.
 """
 
 from __future__ import annotations
@@ -43,27 +44,30 @@ from cratepy.storage.text.words import separated_column
 
 #: Elasticsearch's ``position_increment_gap``.
 _POSITION_GAP: Final = 100
-#: Tokenizers whose words never hold blanks.
+#: The tokenizers whose tokens never contain spaces.
 _WORD_TOKENIZERS: Final = frozenset(
     {"standard", "classic", "thai", "letter", "lowercase", "whitespace", "uax_url_email"}
 )
-#: Words whose filtered form is remembered per filter.
+#: The number of words whose filtered form is cached per filter.
 _REMEMBERED_WORDS: Final = 16_384
-#: tantivy does not index longer terms; bytes.
+#: The maximum length of a term that tantivy indexes, in bytes.
 TERM_BYTES_MAX: Final = 65_000
 
-#: Characters that surely fit.
+#: The number of characters that always fit in a term.
 _TERM_CHARS_MAX: Final = TERM_BYTES_MAX // 4
-#: Stands behind the beginning of a text that is too long to be a term: no character of any text sorts behind it.
+#: Follows the prefix of a text that is too long to be a term. It sorts after every other character.
 _CUT: Final = "\U0010ffff"
 
 Mode = Literal["words", "whole", "tokens"]
-#: A text, or a ``tantivy.PreTokenizedString``.
+#: A string or a ``tantivy.PreTokenizedString``.
 Value = Any
 
 
 def _as_term(text: str) -> str:
-    """The text, or if it is too long for a term, its beginning (prefixes find it) and a digest (no other text does)."""
+    """Return the text as an index term.
+
+    An overlong text becomes its prefix (for prefix queries) plus a digest (for uniqueness).
+    """
     if len(text) <= _TERM_CHARS_MAX or len(text.encode()) <= TERM_BYTES_MAX:
         return text
     digest = hashlib.sha256(text.encode()).hexdigest()
@@ -71,14 +75,14 @@ def _as_term(text: str) -> str:
 
 
 class Analyzer:
-    """See the module. Safe on all threads."""
+    """Analyzes texts for indexing and for queries according to one analyzer definition. Thread-safe."""
 
     def __init__(self, definition: AnalyzerDefinition) -> None:
         self._split = tokenizer(definition)
         self._char_filters: list[CharFilter] = [char_filter(n, dict(s)) for n, s in definition.char_filters]
         filters = [token_filter(name, dict(settings)) for name, settings in definition.token_filters]
         kind = tokenizer_kind(definition)
-        #: Elision, where it comes before the filters of the index.
+        #: Per-word changes (elision) that run before tantivy's filters.
         self._changes: list[Callable[[str], str]] = []
         if kind in _WORD_TOKENIZERS and filters and isinstance(filters[0], EachWord) and filters[0].keeps_words:
             self._changes.append(filters[0].change)
@@ -87,7 +91,7 @@ class Analyzer:
         self.mode: Mode = "tokens"
         if len(native) == len(filters):
             self.mode = "whole" if kind == "keyword" else "words" if kind in _WORD_TOKENIZERS else "tokens"
-        #: Whether there may be something to refuse.
+        #: True if some texts may exceed the analysis limits.
         self.may_be_costly = may_be_costly(definition)
         self._is_plain_standard = (
             self.mode == "words"
@@ -97,19 +101,19 @@ class Analyzer:
             and "max_token_length" not in dict(definition.tokenizer_settings)
         )
         base = tantivy.Tokenizer.whitespace() if self.mode == "words" else tantivy.Tokenizer.raw()
-        #: What a field with this analyzer is registered with.
+        #: The tantivy analyzer to register for fields that use this analyzer.
         self.native: tantivy.TextAnalyzer = _chain(base, native if self.mode != "tokens" else [])
         self._steps = [_step(one) for one in filters] if self.mode == "tokens" else []
 
     def column_values(self, array: pa.Array) -> Sequence[Value | None]:
-        """What to give to the documents of a column of texts, one per row."""
+        """Return the value to pass to tantivy for each row of a string column, or None if there is nothing to index."""
         if self._is_plain_standard:
             return separated_column(array)
         make = self._bounded_value if self.may_be_costly else self._value
         return [None if text is None else make(text) for text in array.to_pylist()]
 
     def joined_value(self, texts: Sequence[str]) -> Value | None:
-        """What to give for a row with several texts."""
+        """Return the value to pass to tantivy for a row with several texts, separated by a position gap."""
         if len(texts) == 1:
             return self._bounded_value(texts[0])
         tokens: list[Token] = []
@@ -122,7 +126,7 @@ class Analyzer:
         return _pre_tokenized(tokens)
 
     def check(self, texts: Sequence[str]) -> None:
-        """Raises AnalysisTooCostly for the texts of a row that the index would have no words of."""
+        """Raise AnalysisTooCostly if analyzing a row's texts exceeds the limits, so that they could not be indexed."""
         with bounded_analysis():
             for text in texts:
                 if self.mode == "tokens":
@@ -133,6 +137,7 @@ class Analyzer:
                     self._filtered(text)
 
     def _bounded_value(self, text: str) -> Value | None:
+        """Return the value to pass to tantivy for a text, or None if its analysis exceeds the limits."""
         try:
             with bounded_analysis(patience=limits.ANALYSIS_BUILD_PATIENCE):
                 return self._value(text)
@@ -140,6 +145,7 @@ class Analyzer:
             return None
 
     def _value(self, text: str) -> Value:
+        """Preprocess a text into the value to pass to tantivy, according to the analyzer's mode."""
         match self.mode:
             case "words":
                 return " ".join(self._words(text))
@@ -149,7 +155,7 @@ class Analyzer:
                 return _pre_tokenized(self._tokens(text))
 
     def tokens(self, text: str) -> list[Token]:
-        """The tokens of a text, as the index has them. Raises AnalysisTooCostly."""
+        """Return the tokens of a text as they appear in the index. Raises AnalysisTooCostly."""
         with bounded_analysis():
             return self._tokens(text)
 
@@ -179,7 +185,10 @@ class Analyzer:
 
 @functools.lru_cache(maxsize=256)
 def analyzer(definition: AnalyzerDefinition) -> Analyzer:
-    """One per definition and process: making one with stop words or a stemmer costs more than using it."""
+    """Return the cached analyzer for a definition.
+
+    Creating one with stop words or a stemmer costs more than using it.
+    """
     return Analyzer(definition)
 
 
@@ -207,6 +216,7 @@ def _native(one: NativeFilter) -> tantivy.Filter:
 
 
 def _step(one: NativeFilter | TokenFilter) -> TokenFilter:
+    """Return a token filter as a Python function, wrapping it if it is one of tantivy's filters."""
     if not isinstance(one, NativeFilter):
         return one
     change = _word_by_word(_chain(tantivy.Tokenizer.raw(), [one]))
@@ -218,6 +228,8 @@ def _step(one: NativeFilter | TokenFilter) -> TokenFilter:
 
 
 def _word_by_word(native: tantivy.TextAnalyzer) -> Callable[[str], str | None]:
+    """Return a cached function that runs one word through a tantivy analyzer, returning None if the word is dropped."""
+
     @functools.lru_cache(maxsize=_REMEMBERED_WORDS)
     def change(word: str) -> str | None:
         found = native.analyze(word)
@@ -227,5 +239,5 @@ def _word_by_word(native: tantivy.TextAnalyzer) -> Callable[[str], str | None]:
 
 
 def _pre_tokenized(tokens: Sequence[Token]) -> tantivy.PreTokenizedString:
-    # Offsets are only for highlighting, which nobody asks the index for.
+    # Offsets are only needed for highlighting, which is not supported.
     return tantivy.PreTokenizedString("", [tantivy.Token(token.text, token.position, 0, 0) for token in tokens])

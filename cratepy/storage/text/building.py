@@ -1,11 +1,11 @@
-"""Building the text index of one segment: rows in order, one tantivy segment, checked, copied through the seam.
+"""Builds the text index of one segment as a single tantivy segment, then verifies it and copies it into the ``text.*``
+files.
 
-In: an open segment, the table's definition, the fields that other segments of the shard have. Out: entries of the files
-``text.*``, or none if nothing is indexed. Document number is row: one writer thread, one commit, a heap that is a limit and
-not a reservation. A writer that failed lies afterwards (its later commits succeed without rows), so it lives for one build.
+One writer thread and one commit ensure that document numbers equal row numbers. A tantivy writer is used for one build
+only, because after a failure its later commits succeed without writing rows.
 
-Fields have the same numbers in all segments of a shard, so that one searcher can read them all: those that other segments
-have come first, new ones behind them in the order of their oids.
+Fields have the same numbers in all segments of a shard, so that one searcher can read them all. The fields of existing
+segments come first, followed by new ones in oid order.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ from cratepy.storage.text.formats import (
 from cratepy.storage.text.memory import build_memory
 from cratepy.storage.text.scratch import build_directory
 
-#: tantivy takes less than 4,293,967,295 bytes. A limit, not a reservation: what is really used, ``memory`` bounds.
+#: tantivy requires less than 4,293,967,295. This is a limit, not a reservation; the ``memory`` module bounds actual
+#: use.
 _HEAP_BYTES: Final = 4_000_000_000
 
 
@@ -53,7 +54,11 @@ def build_text_index(
     known: Sequence[FieldMeta],
     check: Callable[[], None],
 ) -> tuple[FileEntry, ...]:
-    """Raises TextIndexFailed and OSError; ``check`` is called between blocks and may raise to stop it."""
+    """Build a segment's text index and return the entries of its files, or none if the table has no text index.
+
+    ``known`` are the fields of the shard's other segments. ``check`` is called between blocks and may raise to abort.
+    Raises TextIndexFailed and OSError.
+    """
     fields = text_fields(definition)
     if not fields:
         return ()
@@ -73,7 +78,7 @@ def build_text_index(
 
 
 def _text_bytes(segment: Segment, fields: Sequence[TextField]) -> int:
-    """About how many bytes of text are in a segment: what its columns take, encoded or not, is near enough."""
+    """Estimate the bytes of text to index from the size of the segment's files."""
     size = sum(entry.size for entry in segment.entry.files)
     return size * (2 if len(fields) == 1 else len(fields))
 
@@ -95,7 +100,7 @@ def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: 
             _add_rows(writer, [field.source for field in fields], columns)
         writer.commit()
     finally:
-        # Dropping it without a commit takes everything back; there is no other way to let go of its threads.
+        # Dropping the writer rolls back uncommitted changes, and is the only way to stop its threads.
         del writer
     meta = json.loads((scratch / "meta.json").read_bytes())
     found = [(one["max_doc"], one["deletes"]) for one in meta["segments"]]
@@ -148,6 +153,9 @@ def _write(files: FileSystem, path: Path, parts: Iterable[bytes]) -> FileEntry:
 
 
 def _copy(files: FileSystem, source: Path, target: Path) -> FileEntry:
+    """Verify the footer checksum of a file that tantivy built, copy it into the segment, and return its
+    manifest entry.
+    """
     step = limits.TEXT_COPY_BYTES
     if not source.stat().st_size:
         raise TextIndexFailed(f"{source.name} was written wrongly")

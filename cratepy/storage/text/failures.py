@@ -1,4 +1,4 @@
-"""What goes wrong with a text index, and the border at which tantivy's panics stop being BaseExceptions."""
+"""Defines the text index error, and converts tantivy's errors and panics to it."""
 
 from __future__ import annotations
 
@@ -13,13 +13,14 @@ _DISK_FULL: Final = ("No space left on device", "os error 28", "Disk quota excee
 
 
 class TextIndexFailed(InternalError):
-    """The index library could not do what it was asked; no row is lost by it."""
+    """An operation of the text index library failed. No rows are lost."""
 
 
 def translated(what: str, error: BaseException) -> BaseException:
-    """What the index library has raised as TextIndexFailed, or OSError if the disk is full; anything else as it is.
+    """Convert an error from tantivy to TextIndexFailed, or to OSError if the disk is full. Return other errors
+    unchanged.
 
-    Its panics are BaseExceptions that would take a thread down; their class has no importable name.
+    tantivy's panics are BaseExceptions that would end a thread, and their class cannot be imported.
     """
     made: Exception
     if isinstance(error, ValueError | TypeError | OverflowError | RuntimeError):
@@ -37,7 +38,7 @@ def translated(what: str, error: BaseException) -> BaseException:
 
 @contextmanager
 def contained(what: str) -> Iterator[None]:
-    """What is raised inside is :func:`translated`."""
+    """Convert errors raised in the ``with`` block using :func:`translate_error`. ``what`` prefixes the message."""
     try:
         yield
     except BaseException as error:

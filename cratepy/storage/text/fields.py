@@ -1,7 +1,7 @@
-"""What is indexed of a table: columns with INDEX USING fulltext, and named indexes; and their texts in a block.
+"""Determines a table's full-text fields (INDEX USING fulltext columns and named indexes) and extracts their texts from
+blocks.
 
-In: a table's definition, blocks of a segment. Out: index sources with their analyzers; per row what goes into the index.
-Only top-level columns have an index of their own; parts of objects are indexed by named indexes.
+Only top-level columns can have an index of their own. Sub-columns of objects are indexed through named indexes.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from cratepy.records import dataclass
 from cratepy.storage.text.analyzers import Analyzer, Value, analyzer
 
 _PATH_PART: Final = re.compile(r"\['((?:[^']|'')*)'\]")
-#: Text inside of arrays inside of objects: deeper than any sane document.
+#: The maximum nesting depth of arrays that are searched for strings; deeper than any realistic document.
 _NESTING_MAX: Final = 64
 _decode_json: Final = msgspec.json.Decoder().decode
 
 
 class HasColumns(Protocol):
-    """A block."""
+    """The interface of a block whose columns can be read."""
 
     row_count: int
 
@@ -37,7 +37,7 @@ class HasColumns(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class IndexedColumn:
-    """A column, and for parts of an object the way to it."""
+    """A column that feeds an index, with the key path if it is a sub-column of an object."""
 
     source: str
     path: tuple[str, ...] = ()
@@ -45,7 +45,7 @@ class IndexedColumn:
 
 @dataclass(frozen=True, slots=True)
 class TextField:
-    """Something indexed. ``columns`` is empty for a field that the table does not have any more."""
+    """A field of the text index. ``columns`` is empty if the table no longer has the field."""
 
     source: str
     columns: tuple[IndexedColumn, ...]
@@ -53,7 +53,7 @@ class TextField:
 
 
 def text_fields(definition: TableDefinition) -> tuple[TextField, ...]:
-    """By oid, so that later ones come later."""
+    """Return a table's text index fields in oid order, so that newer fields come last."""
     fields: dict[int, TextField] = {}
     for column in definition.columns:
         if column.index == "fulltext":
@@ -68,7 +68,7 @@ def text_fields(definition: TableDefinition) -> tuple[TextField, ...]:
 
 def _analyzer(definition: TableDefinition, name: str | None) -> AnalyzerDefinition:
     found = find_analyzer(name, definition.analyzers)
-    # Names were checked when the table was made, and custom analyzers are copied into it.
+    # Analyzer names were checked when the table was created, and custom analyzers are copied into its definition.
     assert found is not None, f"{definition.name} has an unknown analyzer {name}"
     return found
 
@@ -80,13 +80,13 @@ def _indexed_column(definition: TableDefinition, path: str) -> IndexedColumn | N
     name = path.partition("['")[0]
     column = definition.column(name)
     if column is None:
-        return None  # Dropped since.
+        return None  # The column was dropped.
     parts = tuple(part.replace("''", "'") for part in _PATH_PART.findall(path[len(name) :]))
     return IndexedColumn(f"c{column.oid}", parts)
 
 
 def field_values(field: TextField, made: Analyzer, block: HasColumns) -> Sequence[Value | None]:
-    """What goes into the index for each row of a block."""
+    """Return the value to index in a field for each row of a block, or None for a row without text."""
     arrays = [(column, block.column(column.source)) for column in field.columns]
     present = [(column, array) for column, array in arrays if array is not None]
     if not present:
@@ -100,7 +100,10 @@ def field_values(field: TextField, made: Analyzer, block: HasColumns) -> Sequenc
 def refused_rows(
     definition: TableDefinition, columns: Mapping[int, pa.Array], count: int
 ) -> Iterable[tuple[int, BadRequest]]:
-    """Rows that cannot be indexed and why; ``columns`` are at rest, by oid. Tables with usual analyzers cost nothing."""
+    """Yield the (row, error) of each row whose text is too costly to analyze. ``columns`` are storage arrays by oid.
+
+    This costs nothing for tables with ordinary analyzers.
+    """
     for field in costly_fields(definition):
         sources = {f"c{oid}": array for oid, array in columns.items()}
         present = [(column, sources[column.source]) for column in field.columns if column.source in sources]
@@ -113,7 +116,7 @@ def refused_rows(
 
 
 def costly_fields(definition: TableDefinition) -> tuple[TextField, ...]:
-    """Those whose texts may be refused."""
+    """Return the text fields whose analyzers may refuse a text as too costly."""
     return tuple(field for field in text_fields(definition) if may_be_costly(field.analyzer))
 
 
@@ -126,7 +129,7 @@ def _texts_of_rows(columns: Sequence[tuple[IndexedColumn, pa.Array]], count: int
 
 
 def _at_path(value: Any, path: Sequence[str]) -> Any:
-    """The part of an object's JSON text; inside of arrays of objects all of them."""
+    """Return the values at a key path in an object's JSON text, descending into every element of arrays of objects."""
     if not path or value is None:
         return value
     parsed = (
@@ -144,6 +147,7 @@ def _at_path(value: Any, path: Sequence[str]) -> Any:
 
 
 def _texts(value: Any, depth: int = 0) -> Iterable[str]:
+    """Yield the strings in a value, flattening nested lists."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, list) and depth < _NESTING_MAX:

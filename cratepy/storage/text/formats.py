@@ -1,12 +1,13 @@
-"""Bytes of text indexes: our ``text.meta``, and the parts of tantivy's format that views are made of.
+"""Encodes and decodes the files of text indexes: our ``text.meta``, and the tantivy files that a view needs.
 
-    text.meta   magic (8) | format (u32) | zero (u32) | msgpack: rows, tie base, fields, tantivy's schema and settings (JSON)
-    meta.json   of a view: tantivy's, with the segments that we list
-    .del        of a view: max_doc (u32) | a bit per row, 1 is alive, padded to 8 bytes | footer
-    footer      JSON {"version": …, "crc": crc32 of all before} | its length (u32) | 1337 (u32)
+  text.meta  magic (8) | format (u32) | zero (u32) | msgpack: rows, tie base, fields, and tantivy's schema
+             and settings as JSON
+  meta.json  in a view: tantivy's metadata, listing the segments that we choose
+  .del       in a view: max_doc (u32) | one bit per row (1 = alive), padded to 8 bytes | footer
+  footer     JSON {"version": …, "crc": crc32 of all preceding bytes} | its length (u32) | 1337 (u32)
 
-In: values. Out: bytes, and back; ShardFailed for damage. Source: tantivy 0.27 (index format 7), ``directory/footer.rs``,
-``fastfield/alive_bitset.rs``, ``index/index_meta.rs``: internal there, so a test keeps their bytes.
+Source: tantivy 0.27 (index format 7), ``directory/footer.rs``, ``fastfield/alive_bitset.rs`` and
+``index/index_meta.rs``. These formats are internal to tantivy, so a test pins their bytes.
 """
 
 from __future__ import annotations
@@ -25,22 +26,22 @@ from cratepy.model.search import AnalyzerDefinition
 
 FORMAT: Final = 1
 META: Final = "text.meta"
-#: The files of a tantivy segment; ``text.<extension>`` in ours.
+#: The file extensions of a tantivy segment. Our segments store the files as ``text.<extension>``.
 EXTENSIONS: Final = ("idx", "pos", "term", "store", "fast", "fieldnorm")
 PREFIX: Final = "text."
-#: A field tantivy fills with consecutive numbers from a random one on, which may be negative.
+#: A tie-breaker field that tantivy fills with consecutive numbers from a random, possibly negative, start.
 TIE_FIELD: Final = "tie"
 
 _MAGIC: Final = b"CRPYTEXT"
 _HEADER: Final = struct.Struct("<8sII")
 _FOOTER_END: Final = struct.Struct("<II")
 _FOOTER_MAGIC: Final = 1337
-#: In footers that we write.
+#: The tantivy version that we write into footers.
 _VERSION: Final = {"major": 0, "minor": 27, "patch": 0, "index_format_version": 7}
 
 
 class FieldMeta(msgspec.Struct, frozen=True, array_like=True):
-    """A field of the index: the index source it is named after, and how its texts were analyzed."""
+    """A field of a text index: the source it is named after, and its analyzer."""
 
     source: str
     analyzer: AnalyzerDefinition
@@ -48,15 +49,15 @@ class FieldMeta(msgspec.Struct, frozen=True, array_like=True):
 
 class TextMeta(msgspec.Struct, frozen=True, array_like=True):
     rows: int
-    #: Earlier versions noted the first number of ``TIE_FIELD`` here, and do without it if this is -1.
+    #: Earlier versions stored the first value of ``TIE_FIELD`` here. They do not use it if it is -1.
     tie_base: int
-    #: In the order of their numbers in the index, after ``TIE_FIELD``.
+    #: The fields in the order of their field numbers, following ``TIE_FIELD``.
     fields: tuple[FieldMeta, ...]
     schema: bytes
     settings: bytes
 
 
-#: Made at import: see the decoder of the manifest.
+#: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
 _decoder: Final = msgspec.msgpack.Decoder(TextMeta)
 
 
@@ -77,7 +78,7 @@ def decode_meta(data: bytes, path: str) -> TextMeta:
 
 
 def has_right_footer(data: memoryview) -> bool:
-    """Whether a file of tantivy is what was written, by its own checksum."""
+    """Return True if a tantivy file matches the checksum in its own footer."""
     if len(data) < _FOOTER_END.size:
         return False
     length, magic = _FOOTER_END.unpack_from(data, len(data) - _FOOTER_END.size)
@@ -92,6 +93,7 @@ def has_right_footer(data: memoryview) -> bool:
 
 
 def deletes_file(rows: int, deletes: BitMap) -> bytes:
+    """Encode a segment's deleted rows as the contents of a tantivy ``.del`` file."""
     alive: np.ndarray = np.zeros(-rows % 64 + rows, dtype=bool)
     alive[:rows] = True
     alive[np.array(deletes, dtype=np.int64)] = False
@@ -101,7 +103,7 @@ def deletes_file(rows: int, deletes: BitMap) -> bytes:
 
 
 class ViewSegment(msgspec.Struct, frozen=True):
-    """A segment as a view's ``meta.json`` lists it; ``opstamp`` of its ``.del`` file if rows are dead."""
+    """A segment as listed in a view's ``meta.json``. ``opstamp`` identifies its ``.del`` file, if it has deletes."""
 
     number: int
     rows: int
@@ -110,7 +112,7 @@ class ViewSegment(msgspec.Struct, frozen=True):
 
     @property
     def stem(self) -> str:
-        """The name of its files in the view."""
+        """Return the base name of the segment's files in the view."""
         return f"{self.number:032x}"
 
     @property
@@ -119,7 +121,7 @@ class ViewSegment(msgspec.Struct, frozen=True):
 
 
 def view_meta(segments: list[ViewSegment], meta: TextMeta, *, opstamp: int) -> bytes:
-    """``meta.json``; ``meta`` of the segment with the most fields."""
+    """Return the contents of a view's ``meta.json``. ``meta`` must come from the segment with the most fields."""
     listed: list[dict[str, Any]] = []
     for segment in segments:
         stem = segment.stem

@@ -1,7 +1,6 @@
-"""Columns of the rows that a search has found.
+"""Fetches column values for the rows that a search has found, as SQL values or Arrow arrays.
 
-In: rows as (segment, row). Out: SQL values, or Arrow arrays like those of a scan: cell by cell if they are few, by selection
-from a block if they are many. A module of its own because it knows columns and no queries.
+Few rows are read cell by cell; many are selected from the block's column.
 """
 
 from __future__ import annotations
@@ -16,12 +15,12 @@ from cratepy.model.arrow import arrow_type, to_arrow
 from cratepy.storage.blocks import ID, Layout, raw_text
 from cratepy.storage.merging import LiveSegment
 
-#: Rows of a block up to which cells are read one by one: a block's column costs 20 to 200 µs to select from.
+#: Up to this many rows of a block are read cell by cell. Selecting from a block's column costs 20 to 200 µs.
 _CELLWISE_ROWS_MAX: Final = 64
 
 
 class Gatherer:
-    """Columns of chosen rows, as a scan gives them."""
+    """Reads columns for selected rows of a shard's segments, in the same form as a scan."""
 
     def __init__(self, segments: Sequence[LiveSegment], layout: Layout) -> None:
         self._segments = segments
@@ -29,7 +28,7 @@ class Gatherer:
         self._live_before: list[int] | None = None
 
     def column(self, source: str, ordinal: int, index: int, rows: np.ndarray) -> pa.Array:
-        """Of rows of one block, ascending."""
+        """Return a column for ascending ``rows`` that all lie in block ``index`` of segment ``ordinal``."""
         source = ID if source == "_uid" else source
         if source in ("_doc", "_raw", "_docid") or len(rows) <= _CELLWISE_ROWS_MAX:
             return self.as_column(source, self.cells([ordinal] * len(rows), rows.tolist()).values(source))
@@ -43,11 +42,11 @@ class Gatherer:
         return array
 
     def cells(self, ordinals: Sequence[int], rows: Sequence[int]) -> Cells:
-        """Of rows anywhere, in the given order."""
+        """Return a cell-by-cell reader for arbitrary rows, given as parallel segment ordinals and row numbers."""
         return Cells(self, ordinals, rows, self._segments, self._layout)
 
     def as_column(self, source: str, values: list[Any]) -> pa.Array:
-        """What :meth:`Cells.values` gave, in flight."""
+        """Convert the result of :meth:`Cells.values` to an array in execution representation."""
         if source == "_docid":
             return pa.array(values, pa.int32())
         if source in ("_doc", "_raw"):
@@ -55,17 +54,18 @@ class Gatherer:
         return to_arrow(values, self._layout.type_of(ID if source == "_uid" else source))
 
     def docid(self, ordinal: int, row: int) -> int:
+        """Return a row's ``_docid``: its position among all live rows of the shard."""
         if self._live_before is None:
             self._live_before = np.cumsum([0, *(live.live_count for live in self._segments)]).tolist()
             assert self._live_before is not None
         live = self._segments[ordinal]
-        # ``rank`` counts up to the row itself, which is alive.
+        # ``rank`` includes the row itself, but that is alive and so not counted.
         dead = 0 if live.deletes is None else live.deletes.rank(row)
         return self._live_before[ordinal] + row - dead
 
 
 class Cells:
-    """Columns of rows anywhere, read one by one."""
+    """Reads the column values of arbitrary rows one cell at a time."""
 
     def __init__(
         self,
@@ -78,11 +78,11 @@ class Cells:
         self._gatherer = gatherer
         self._layout = layout
         self._rows = list(zip(ordinals, rows, strict=True))
-        #: (block, row in it) each.
+        #: The block of each row and the row's position in it.
         self._places = [segments[ordinal].segment.locate(row) for ordinal, row in self._rows]
 
     def values(self, source: str) -> list[Any]:
-        """SQL values; of ``_doc`` and ``_raw`` the JSON text."""
+        """Return a column's SQL value for each row. ``_doc`` and ``_raw`` are returned as JSON strings."""
         source = ID if source == "_uid" else source
         if source == "_docid":
             return [self._gatherer.docid(ordinal, row) for ordinal, row in self._rows]

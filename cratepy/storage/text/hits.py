@@ -1,7 +1,7 @@
-"""From a query to rows: all of them, with scores or without, or the best k.
+"""Runs a tantivy query and returns the matching rows: all of them, with or without scores, or the top k.
 
-In: a group of segments and a query of it. Out: numpy arrays of rows per segment, ascending. tantivy gives hits as Python
-tuples only, 0.2 to 0.4 µs each; of a query that most rows match, the other rows are asked for instead.
+tantivy returns hits only as Python tuples, at 0.2 to 0.4 µs each. If most rows match a query, the non-matching rows are
+fetched instead.
 """
 
 from __future__ import annotations
@@ -23,25 +23,31 @@ _ASCENDING: Final = tantivy.Order.Asc
 
 @dataclass(frozen=True, slots=True)
 class Hits:
-    """Rows of one segment, ascending, and their scores (float32) if asked for."""
+    """The matching rows of one segment in ascending order, with their scores (float32) if requested."""
 
     rows: np.ndarray
     scores: np.ndarray | None = None
 
 
-#: (negative score, segment ordinal, row): sorts as the best rows are to be.
+#: (negated score, segment ordinal, row), so that the best hit sorts first.
 BestHit = tuple[float, int, int]
 
 
 def hit_count(group: SearchableGroup, query: Any) -> int:
-    """Dead rows count unless the group honours deletes. A hundredth of the time of listing them."""
+    """Return the number of matching documents, in a hundredth of the time of listing them.
+
+    Deleted rows count unless the group honours deletes.
+    """
     return int(group.searcher.search(query, limit=1).count)
 
 
 def matching_rows(
     group: SearchableGroup, segments: Sequence[LiveSegment], query: Any, count: int | None = None
 ) -> dict[int, np.ndarray]:
-    """Live rows that match, per segment ordinal; segments without any are left out. ``count``: the :func:`hit_count`, if it is known."""
+    """Return the matching live rows by segment ordinal, omitting segments without any.
+
+    Pass ``count`` if :func:`hit_count` is known.
+    """
     count = hit_count(group, query) if count is None else count
     if not count:
         return {}
@@ -71,9 +77,10 @@ def matching_rows(
 def rows_within(
     group: SearchableGroup, query: Any, ordinal: int, start: int, end: int, *, is_common: bool
 ) -> np.ndarray:
-    """Those of a run of a segment's rows that match, counted from its start; dead ones may be among them. The group has tie bases.
+    """Return the matching rows of a segment in [start, end), relative to ``start``. Deleted rows may be included.
 
-    ``is_common``: most rows match, so the others are asked for.
+    The group must have tie bases. ``is_common`` means that most rows match, so the non-matching ones are fetched
+    instead.
     """
     place = group.ordinals.index(ordinal)
     first = group.tie_bases[place] + start
@@ -89,7 +96,7 @@ def rows_within(
 
 
 def scored_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any) -> dict[int, Hits]:
-    """As :func:`matching_rows`, with scores."""
+    """Return the matching live rows and their scores by segment ordinal, omitting segments without any."""
     count = hit_count(group, query)
     if not count:
         return {}
@@ -109,10 +116,10 @@ def scored_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: 
 
 
 def best_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any, limit: int) -> list[BestHit]:
-    """At most ``limit`` live rows, the best first."""
+    """Return the ``limit`` best-scoring live rows, best first."""
     documents = group.documents
     dead = 0 if group.honours_deletes else sum(segments[ordinal].deleted for ordinal in group.ordinals)
-    # More than there are documents would be allocated nevertheless; too many abort the process.
+    # tantivy allocates for the full limit even if there are fewer documents, and a huge limit aborts the process.
     asked = min(limit + dead, documents)
     if asked < 1:
         return []
@@ -125,7 +132,7 @@ def best_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: An
 
 
 def _rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarray]:
-    """Rows of all hits, dead ones too if the group does not know them."""
+    """Return the rows of all hits by segment ordinal. Deleted rows are included unless the group honours deletes."""
     if group.has_distinct_ties:
         values = _ties(group, query, count)
         found: dict[int, np.ndarray] = {}
@@ -145,12 +152,13 @@ def _rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarra
 
 
 def _ties(group: SearchableGroup, query: Any, limit: int) -> np.ndarray:
-    """Ascending."""
+    """Return the ``TIE_FIELD`` values of up to ``limit`` hits, in ascending order."""
     hits = group.searcher.search(query, limit=limit, count=False, order_by_field=TIE_FIELD, order=_ASCENDING).hits
     return np.array([hit[0] for hit in hits], dtype=np.int64)
 
 
 def _places(group: SearchableGroup, hits: Sequence[tuple[Any, Any]]) -> tuple[np.ndarray, np.ndarray]:
+    """Return each hit's segment index within the group and its row number, as two arrays."""
     rows: np.ndarray = np.fromiter((hit[1].doc for hit in hits), dtype=np.int64, count=len(hits))
     if len(group.ordinals) == 1:
         return np.zeros(len(hits), dtype=np.int64), rows

@@ -1,6 +1,7 @@
-"""The rows of a shard that a search finds, without scores and columns: how many they are, and where they are in a block.
+"""Represents the rows that match a search, without scores or columns: their count and their positions in each block.
 
-The index counts at some nanoseconds a hit and lists at some hundred. So many hits are listed block by block, for those blocks that somebody wants.
+The index counts a hit in a few nanoseconds but lists one in a few hundred. Large results are therefore listed lazily,
+only for the blocks that are requested.
 """
 
 from __future__ import annotations
@@ -19,26 +20,29 @@ from cratepy.storage.text.view import SearchableGroup
 if TYPE_CHECKING:
     from cratepy.storage.scanning import LiveBlock
 
-#: With fewer hits for a block on average, asking for each block by itself costs more than the hits do.
+#: Below this average number of hits per block, a query per block costs more than listing all hits.
 _BLOCK_HITS_MIN: Final = 2_048
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.int64)
 
 
 class Matches:
-    """As of the refresh that left these segments. For any thread."""
+    """The rows of a fixed list of segments that match a search. Usable on any thread."""
 
     def __init__(self, segments: Sequence[LiveSegment]) -> None:
         self.segments = segments
-        #: Live rows that match.
+        #: The number of matching live rows.
         self.count = 0
         self._ordinals = {id(live): ordinal for ordinal, live in enumerate(segments)}
         self._listed: dict[int, np.ndarray] = {}
-        #: By ordinal the segments whose hits are not listed: their group, its query, and whether most rows match.
+        #: The segments whose hits are listed lazily, by ordinal: their group, its query, and whether most rows match.
         self._unlisted: dict[int, tuple[SearchableGroup, Built, bool]] = {}
         self._whole: set[int] = set()
 
     def add(self, group: SearchableGroup | None, ordinals: Sequence[int], query: Built) -> None:
-        """Search some of the segments; ``group`` is None for those without an index."""
+        """Run the query on the segments ``ordinals`` and add their matches.
+
+        ``group`` is None for segments without an index.
+        """
         if query is NOTHING:
             return
         if query is EVERYTHING or group is None:
@@ -56,7 +60,10 @@ class Matches:
         self.count += count
 
     def places(self, block: LiveBlock) -> np.ndarray | None:
-        """Ascending; None: all live rows. Raises TextIndexFailed."""
+        """Return the ascending positions of a block's matching live rows, or None if all match.
+
+        Raises TextIndexFailed.
+        """
         ordinal = self._ordinals[id(block.live)]
         if ordinal in self._whole:
             return None

@@ -1,8 +1,8 @@
-"""How much memory the text indexes being built in this process may take together.
+"""Limits the total memory of the text index builds in this process.
 
-In: how much text a build is about. Out: leave to begin, when others have ended. The index library keeps a whole segment in
-memory until it is written: measured, once the size of the text for prose, twice with few rows, four times for short texts,
-nine times where every word is new. Four is taken for granted. Small builds never wait: refreshes keep going.
+tantivy keeps a whole segment in memory until it is written. The measured memory, as a multiple of the text size, is 1
+for prose, 2 with few rows, 4 for short texts and 9 if every word is new; we assume 4. Small builds never wait, so that
+refreshes keep going.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Final
 from cratepy import limits, machine
 
 _PER_BYTE: Final = 4
-#: Between two looks at whether the waiting is still of use.
+#: The interval at which a waiting build checks whether it should abort.
 _LOOK_S: Final = 1.0
 
 
 class Budget:
-    """Bytes that several may take at once. Safe on all threads."""
+    """A pool of bytes from which concurrent tasks reserve memory. Thread-safe."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -29,7 +29,10 @@ class Budget:
 
     @contextmanager
     def take(self, size: int, check: Callable[[], None]) -> Iterator[None]:
-        """Waits until so much is free; ``check`` may raise to end that. Who wants more than half gets half."""
+        """Reserve ``size`` bytes, at most half the limit, for the ``with`` block, waiting until they are free.
+
+        ``check`` may raise to stop waiting.
+        """
         size = min(size, self._limit // 2)
         with self._changed:
             while self.taken + size > self._limit:
@@ -49,7 +52,10 @@ _builds: Final = Budget(min(limits.TEXT_BUILDS_BYTES_MAX, machine.memory_bytes()
 
 @contextmanager
 def build_memory(text_bytes: int, check: Callable[[], None]) -> Iterator[None]:
-    """For the time of a build of so much text."""
+    """Reserve memory for indexing ``text_bytes`` of text during the ``with`` block.
+
+    Small builds reserve nothing and never wait.
+    """
     if text_bytes <= limits.TEXT_BUILD_SMALL_BYTES:
         yield
         return

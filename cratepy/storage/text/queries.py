@@ -1,14 +1,16 @@
-"""Full-text queries as queries of the index.
+"""Translates full-text queries into tantivy queries.
 
-In: a TextQuery, what is known of the fields of a group of segments. Out: a tantivy query, or *everything* / *nothing*. A
-MATCH is analyzed like the texts it looks for, then put together from terms and phrases by hand: tantivy's own query language
-never sees a user's text. Source: Elasticsearch 7's match and multi-match queries, which CrateDB's MATCH is.
+The text of a MATCH is analyzed like the indexed texts and then assembled from term and phrase queries, so tantivy's
+query parser never sees user input. Queries that would make tantivy panic are avoided: one-word phrases become terms,
+edit distances are at most 2, and numbers are bounded. Source: Elasticsearch 7's match and multi-match queries, on which
+CrateDB's MATCH is based.
 
-What the index would panic at never gets there: phrases of one word are terms, distances are at most 2, numbers are bounded.
-
-Deviations: fuzzy words score one point beside what the exact word scores, not by distance; ``cross_fields`` does not blend the
-frequencies of its fields; expansions (``phrase_prefix``, fuzzy with ``prefix_length``) are the most frequent words, where
-Lucene takes the first by alphabet; more than one tokenizer token at a position in a phrase is tried in at most 32 ways.
+Differences from Elasticsearch:
+- A fuzzy match scores one point plus the score of the exact word, regardless of the edit distance.
+- ``cross_fields`` does not blend the term frequencies of its fields.
+- Expansions (``phrase_prefix``, fuzzy with ``prefix_length``) use the most frequent words, where Lucene uses the
+  alphabetically first.
+- A phrase with several tokens at one position is expanded to at most 32 variants.
 """
 
 from __future__ import annotations
@@ -32,24 +34,24 @@ from cratepy.storage.text.analyzers import TERM_BYTES_MAX, Analyzer, analyzer
 
 _MUST: Final = tantivy.Occur.Must
 _SHOULD: Final = tantivy.Occur.Should
-#: Ways to read a phrase with several tokens at a position.
+#: The maximum number of variants of a phrase that has several tokens at one position.
 _PHRASES_MAX: Final = 32
-#: Of one view; a changed shard has another.
+#: The number of queries cached per view. A changed shard gets a new view.
 _REMEMBERED_QUERIES: Final = 256
-#: More than any search that is short.
+#: A cost higher than that of any short search.
 UNKNOWN_COST: Final = 1 << 62
-#: Longer texts of a MATCH are not looked at to find out what it costs.
+#: The cost of a MATCH with a longer text is not estimated.
 _SHORT_TEXT_CHARS: Final = 256
-#: An entry with its positions, in entries without.
+#: The cost of reading a posting with positions, relative to one without.
 _POSITIONS_COST: Final = 16
-#: An entry that is looked for in other lists.
+#: The cost of a posting that must be looked up in the other posting lists.
 _LEAPS_COST: Final = 4
-#: Words of the index that are compared with a fuzzy word whose beginning is fixed.
+#: The maximum number of index terms compared with a fuzzy word that has a fixed prefix.
 _FUZZY_CANDIDATES_MAX: Final = 10_000
 
 
 class Always(enum.Enum):
-    """A query that needs no index."""
+    """A query that matches all rows or none, and so needs no index."""
 
     EVERYTHING = enum.auto()
     NOTHING = enum.auto()
@@ -57,28 +59,31 @@ class Always(enum.Enum):
 
 EVERYTHING: Final = Always.EVERYTHING
 NOTHING: Final = Always.NOTHING
-#: A tantivy query or one of these.
+#: A tantivy query or an :class:`Always` value.
 Built = Any
 
 
 @dataclass(frozen=True, slots=True)
 class QueryMaker:
-    """Makes the queries of one group of segments. Without a searcher nothing is indexed in them."""
+    """Builds the tantivy queries for one group of segments. ``searcher`` is None if those segments have no index."""
 
     searcher: Any
     schema: Any
-    #: Index source → analyzer of what is indexed in these segments.
+    #: The analyzer of each source that is indexed in these segments.
     indexed: Mapping[str, AnalyzerDefinition]
-    #: The same for all index sources of the table.
+    #: The analyzer of every indexed source of the table.
     known: Mapping[str, AnalyzerDefinition]
-    #: Custom analyzers of the table.
+    #: The table's custom analyzers.
     custom: Sequence[AnalyzerDefinition]
-    #: What was made so far: making a query takes longer than running it where few rows match.
+    #: The queries built so far. If few rows match, building a query takes longer than running it.
     _made: dict[TextQuery, Built] = field(default_factory=dict)
     _costs: dict[TextQuery, int] = field(default_factory=dict)
 
     def make(self, query: TextQuery) -> Built:
-        """Raises StaleRouting for an unknown source, BadRequest for what cannot be asked."""
+        """Return the cached or newly built tantivy query.
+
+        Raises StaleRouting for an unknown source and BadRequest for an invalid query.
+        """
         built = self._made.get(query)
         if built is None:
             built = self._make(query)
@@ -106,7 +111,7 @@ class QueryMaker:
                 assert_never(query)
 
     def estimate(self, query: TextQuery) -> int:
-        """About how many documents match, from document frequencies."""
+        """Estimate the number of matching documents from document frequencies."""
         match query:
             case TermsQuery(source=source, values=values):
                 terms = [(source, value) for value in values if _is_term(value)]
@@ -134,7 +139,10 @@ class QueryMaker:
         return sum(self._frequency(source, text) for source, text in dict.fromkeys(terms))
 
     def cost(self, query: TextQuery) -> int:
-        """About how many entries of the index a search reads at most; ``UNKNOWN_COST`` where document frequencies do not tell."""
+        """Estimate the maximum number of postings that a search reads.
+
+        Return ``UNKNOWN_COST`` if document frequencies do not suffice.
+        """
         known = self._costs.get(query)
         if known is None:
             known = self._costs_of(query) if isinstance(query, MatchQuery) else UNKNOWN_COST
@@ -157,7 +165,7 @@ class QueryMaker:
         for one in query.sources:
             counts = [self._frequency(one.source, t.text) for t in self._tokens(one.source, query.text, options)]
             is_leapt = options.kind == "phrase" or (options.is_and and options.kind != "cross_fields")
-            # Where all words must be there, the rarest leads.
+            # If all words are required, the rarest one drives the intersection.
             here = min(sum(counts), _LEAPS_COST * min(counts)) if counts and is_leapt else sum(counts)
             read += here * _POSITIONS_COST if options.kind == "phrase" else here
         return read
@@ -166,6 +174,7 @@ class QueryMaker:
         return int(self.searcher.doc_freq(source, text)) if self._is_indexed(source) else 0
 
     def _is_indexed(self, source: str) -> bool:
+        """Return True if these segments have an index for the source. Raise StaleRouting if the table has none."""
         if source in self.indexed:
             return True
         if source not in self.known:
@@ -201,6 +210,7 @@ class QueryMaker:
         return tokens
 
     def _one_field(self, source: str, text: str, options: MatchOptions) -> Built:
+        """Build the query that matches a MATCH text against a single field."""
         tokens = self._tokens(source, text, options)
         if not tokens:
             return EVERYTHING if options.matches_all_without_terms else NOTHING
@@ -218,7 +228,9 @@ class QueryMaker:
                 return _all_or_some(clauses, options)
 
     def _cross_fields(self, query: MatchQuery, options: MatchOptions) -> Built:
-        """Each word in any of the fields that are analyzed alike."""
+        """Build a ``cross_fields`` query, in which each word may occur in any of the fields that analyze the text
+        alike.
+        """
         groups: dict[tuple[Token, ...], list[IndexedSource]] = {}
         for source in query.sources:
             tokens = tuple(self._tokens(source.source, query.text, options))
@@ -248,6 +260,7 @@ class QueryMaker:
         return tantivy.Query.term_query(self.schema, source, text, index_option="freq")
 
     def _word(self, source: str, text: str, options: MatchOptions) -> Any:
+        """Build the query for one word: a term query, or a fuzzy query if the options allow edits."""
         edits = options.edits(text)
         if edits == 0 or len(text) > TOKEN_CHARS_MAX or len(text) < options.prefix_length:
             return self._term(source, text)
@@ -300,22 +313,24 @@ class QueryMaker:
 
 
 def _is_term(text: str) -> bool:
-    """Longer ones are not in an index."""
+    """Return True if the text is short enough to be an index term."""
     return len(text) <= TERM_BYTES_MAX // 4 or len(text.encode()) <= TERM_BYTES_MAX
 
 
 def _by_position(tokens: Sequence[Token]) -> list[list[Token]]:
-    """Tokens at one position stand for each other."""
+    """Group tokens by position. Tokens at the same position are alternatives."""
     return [list(same) for _, same in itertools.groupby(tokens, key=lambda token: token.position)]
 
 
 def _any(queries: Sequence[Any]) -> Any:
+    """Return a query that matches if any of the queries does."""
     if len(queries) == 1:
         return queries[0]
     return tantivy.Query.boolean_query([(_SHOULD, query) for query in queries])
 
 
 def _all_or_some(clauses: Sequence[Any], options: MatchOptions) -> Any:
+    """Combine clauses with AND, or with OR and ``minimum_should_match``, as the options specify."""
     if len(clauses) == 1:
         return clauses[0]
     if options.is_and:
@@ -324,12 +339,12 @@ def _all_or_some(clauses: Sequence[Any], options: MatchOptions) -> Any:
     minimum = 1
     if options.minimum_should_match is not None:
         minimum = max(1, minimum_count(options.minimum_should_match, len(clauses)))
-    # Without a number the index takes a faster way.
+    # tantivy takes a faster path if no minimum is given.
     return tantivy.Query.boolean_query(wanted, minimum_number_should_match=minimum if minimum > 1 else None)
 
 
 def _best(parts: Sequence[Built], tie_breaker: float) -> Built:
-    """Rows that match any part; their score is that of the best and a share of the others'."""
+    """Return a query that matches any of the parts, scoring the best one plus ``tie_breaker`` times the others."""
     if any(part is EVERYTHING for part in parts):
         return EVERYTHING
     present = [part for part in parts if part is not NOTHING]
@@ -347,7 +362,9 @@ def _boosted(built: Built, boost: float) -> Built:
 
 
 def is_within(one: str, other: str, edits: int, *, has_transpositions: bool) -> bool:
-    """Whether at most so many characters are inserted, deleted or replaced (or two neighbours swapped) between the two."""
+    """Return True if the edit distance between two strings is at most ``edits``, optionally counting a swap of
+    neighbours as one edit.
+    """
     if abs(len(one) - len(other)) > edits:
         return False
     before: list[int] = []

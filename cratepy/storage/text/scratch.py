@@ -1,10 +1,10 @@
-"""Directories of the operating system for what can be made again: an index being built, a shard's view.
+"""Provides scratch directories for data that can be recreated: text indexes under construction, and shard views.
 
-In: where the shard is, how big it gets. Out: empty directories. tantivy writes files itself, past the FileSystem seam, so
-nothing here is ever durable or trusted: built files are checked and copied through the seam, views are made of hard links.
+tantivy writes files itself, bypassing the FileSystem interface, so nothing here is durable or trusted. Built files are
+verified and then copied through that interface, and views consist of hard links.
 
-Small builds happen in ``/dev/shm``: a build syncs 19 times, which a disk makes slow. A process locks its directory there;
-what a killed one left is found by its free lock and removed by the next that starts.
+Small builds use ``/dev/shm``, because a build syncs 19 times, which is slow on a disk. Each process locks its own
+directory there. The next process to start removes any directory whose lock is free, since its owner was killed.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from cratepy.storage.filesystem import FileSystem
 _MEMORY: Final = Path("/dev/shm")
 _PREFIX: Final = "cratepy-text-"
 _LOCK: Final = "lock"
-#: Name of the directory in a shard for big builds.
+#: The name of the directory inside a shard that large builds use.
 BUILD: Final = "text-build"
-#: Name of a shard's view.
+#: The name of the directory inside a shard that holds its views.
 VIEW: Final = "view"
-#: To make the process's directory; each but the last may be removed by a process that starts just then.
+#: The number of attempts to create the process's directory, which a process starting at the same moment may remove.
 _ATTEMPTS: Final = 8
 _names: Final = itertools.count(1)
 
 
 @contextlib.contextmanager
 def build_directory(files: FileSystem, directory: Path, *, bytes_expected: int) -> Iterator[Path]:
-    """An empty directory for a build, removed afterwards. ``directory``: the shard's."""
+    """Yield an empty directory for an index build and remove it afterwards. ``directory`` is the shard's directory."""
     root = _root_for(files.real_path(directory), bytes_expected)
     path = root / f"{next(_names)}"
     path.mkdir(parents=True)
@@ -50,7 +50,7 @@ def build_directory(files: FileSystem, directory: Path, *, bytes_expected: int) 
 
 
 def view_directory(files: FileSystem, directory: Path) -> Path:
-    """An empty directory for a view; whoever uses it removes it."""
+    """Create and return an empty directory for a view. The caller removes it."""
     real = files.real_path(directory)
     root = (_temporary_root(None) if real is None else real) / VIEW
     path = root / f"{next(_names)}"
@@ -59,20 +59,22 @@ def view_directory(files: FileSystem, directory: Path) -> Path:
 
 
 def expose(files: FileSystem, source: Path, target: Path) -> None:
-    """The file ``source`` of the seam as ``target`` of the operating system: the same file if possible, else a copy."""
+    """Make the FileSystem file ``source`` available at the operating system path ``target``, as a hard link or else a
+    copy.
+    """
     real = files.real_path(source)
     if real is not None:
         try:
             os.link(real, target)
             return
         except OSError:
-            # Another device, or a file system without hard links: the copy below says what is wrong if it is more.
+            # A different device, or no hard link support. The copy below reports any other problem.
             pass
     target.write_bytes(files.map(source))
 
 
 def remove_left_overs(files: FileSystem, directory: Path) -> None:
-    """What a process before this one left in the shard's directory."""
+    """Remove the build and view directories that an earlier process left in the shard's directory."""
     real = files.real_path(directory)
     if real is not None:
         for name in (BUILD, VIEW):
@@ -80,9 +82,12 @@ def remove_left_overs(files: FileSystem, directory: Path) -> None:
 
 
 def _root_for(real: Path | None, bytes_expected: int) -> Path:
+    """Return the parent directory for a build: ``/dev/shm`` if the build is small and there is space, otherwise one on
+    disk.
+    """
     if bytes_expected <= limits.TEXT_BUILD_MEMORY_BYTES_MAX:
         memory = _memory_root()
-        # An index is at most about as big as its text.
+        # An index is at most about as large as its text.
         if memory is not None and shutil.disk_usage(memory).free > 4 * limits.TEXT_BUILD_MEMORY_BYTES_MAX:
             return memory
     return _temporary_root(None) if real is None else real / BUILD
@@ -90,6 +95,10 @@ def _root_for(real: Path | None, bytes_expected: int) -> Path:
 
 @functools.cache
 def _memory_root() -> Path | None:
+    """Return this process's directory in ``/dev/shm``, or None if that is unavailable.
+
+    Removes those of dead processes first.
+    """
     if not _MEMORY.is_dir() or not os.access(_MEMORY, os.W_OK):
         return None
     for stale in sorted(_MEMORY.glob(f"{_PREFIX}*")):
@@ -99,9 +108,9 @@ def _memory_root() -> Path | None:
 
 @functools.cache
 def _temporary_root(parent: Path | None) -> Path:
-    """This process's own directory, locked as long as it lives.
+    """Create and return this process's scratch directory, which stays locked while the process lives.
 
-    Another process that starts at the same moment may find the lock free before it is taken, and remove the directory.
+    A process that starts at the same moment may remove the directory before it is locked, so this retries.
     """
     for _ in range(_ATTEMPTS):
         path = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
@@ -117,14 +126,15 @@ def _temporary_root(parent: Path | None) -> Path:
 
 
 def _remove_if_free(path: Path) -> None:
+    """Remove another process's scratch directory if its lock is free, which means that the process has ended."""
     try:
         descriptor = os.open(path / _LOCK, os.O_RDWR | os.O_CLOEXEC)
     except OSError:
-        return  # Of another user, or being made just now.
+        return  # It belongs to another user, or is being created.
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         shutil.rmtree(path, ignore_errors=True)
     except OSError:
-        return  # Its process lives.
+        return  # Its process is still running.
     finally:
         os.close(descriptor)

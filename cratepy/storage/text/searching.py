@@ -1,7 +1,6 @@
-"""A search of a shard: which rows match, their scores, and their columns as record batches.
+"""Runs a full-text search on a shard and returns the matching rows, scores and columns in the same form as a scan.
 
-In: a view, a request, the layout. Out: batches like those of a scan. First the index says which rows (:class:`_Found`), then
-columns are gathered for these rows only: cell by cell if they are few, by selection from a block if they are many.
+The index first determines the rows. Columns are then fetched for those rows only.
 """
 
 from __future__ import annotations
@@ -34,7 +33,9 @@ Makers = Sequence[tuple[SearchableGroup | None, QueryMaker]]
 
 
 def search_segments(view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> list[pa.RecordBatch]:
-    """See :class:`~cratepy.storage.operations.SearchRequest`."""
+    """Run a search on a view and return record batches, as described in
+    :class:`~cratepy.storage.operations.SearchRequest`.
+    """
     search = _Search(view, makers, request, layout)
     if request.limit is not None:
         batch = search.best(request.limit)
@@ -43,18 +44,21 @@ def search_segments(view: TextView, makers: Makers, request: SearchRequest, layo
 
 
 def find_matches(view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> Matches:
-    """Of the required queries."""
+    """Return the rows that match all required queries of the request, without scores or columns."""
     return _Search(view, makers, request, layout).matches()
 
 
 def best_values(view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> list[tuple[Any, ...]]:
-    """The best ``request.limit`` rows as tuples of SQL values: for a few rows Arrow costs more than the search."""
+    """Return the top ``request.limit`` rows as tuples of SQL values.
+
+    For a few rows, Arrow would cost more than the search.
+    """
     assert request.limit is not None
     return _Search(view, makers, request, layout).best_rows(request.limit)
 
 
 def query_makers(view: TextView, layout: Layout) -> Makers:
-    """One per group, and one for the segments without an index."""
+    """Return a query builder for each group of segments, and one for the segments without an index."""
     definition = layout.definition
     known = {field.source: field.analyzer for field in text_fields(definition)}
     makers: list[tuple[SearchableGroup | None, QueryMaker]] = [
@@ -77,7 +81,7 @@ def query_makers(view: TextView, layout: Layout) -> Makers:
 
 @dataclass(frozen=True, slots=True)
 class _Group:
-    """The request's queries for some segments: ``group`` is None for those without an index."""
+    """The request's queries as built for one group of segments. ``group`` is None for the segments without an index."""
 
     group: SearchableGroup | None
     ordinals: tuple[int, ...]
@@ -85,6 +89,8 @@ class _Group:
 
 
 class _Search:
+    """The execution of one search request on one view."""
+
     def __init__(self, view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> None:
         self._segments = view.segments
         self._request = request
@@ -102,9 +108,10 @@ class _Search:
         ]
         self._gather = Gatherer(view.segments, layout)
 
-    # --- the best rows -----------------------------------------------------------------------------------------------
+    # --- top-k rows ---
 
     def best(self, limit: int) -> pa.RecordBatch | None:
+        """Return the ``limit`` best-scoring rows as one batch, or None if nothing matches."""
         hits = self._best_hits(limit)
         if not hits:
             return None
@@ -141,7 +148,7 @@ class _Search:
         return hits[:limit]
 
     def _values(self, hits: Sequence[BestHit]) -> list[list[Any]]:
-        """SQL values of each source."""
+        """Return a list of SQL values for each requested source, with one value per hit."""
         cells = self._gather.cells([hit[1] for hit in hits], [hit[2] for hit in hits])
         columns: list[list[Any]] = []
         flags: dict[str, list[bool]] = {}
@@ -157,7 +164,10 @@ class _Search:
         return columns
 
     def _best_of_all(self, part: _Group, limit: int) -> list[BestHit]:
-        """Where all rows may be in the answer, those with no score, too."""
+        """Return a group's top hits by scoring every result row.
+
+        Used when rows that match no query can be in the result.
+        """
         hits: list[BestHit] = []
         for ordinal, found in self._found(part, with_scores=True).items():
             assert found.scores is not None
@@ -167,6 +177,7 @@ class _Search:
         return hits
 
     def _flags_of(self, source: str, hits: Sequence[BestHit]) -> list[bool]:
+        """Return the value of a ``_match_<n>`` column for each hit."""
         places = np.array([hit[1] for hit in hits])
         all_rows: np.ndarray = np.array([hit[2] for hit in hits], dtype=np.int64)
         flags: np.ndarray = np.zeros(len(hits), dtype=bool)
@@ -185,6 +196,7 @@ class _Search:
         return found
 
     def all(self) -> list[pa.RecordBatch]:
+        """Return all result rows in scan order, one batch per block."""
         request = self._request
         with_scores = SCORE in request.sources and bool(self._scored)
         found: dict[int, Hits] = {}
@@ -222,7 +234,7 @@ class _Search:
         return batches
 
     def _found(self, part: _Group, *, with_scores: bool) -> dict[int, Hits]:
-        """The rows of the answer, by segment."""
+        """Return the result rows of a group by segment ordinal, with scores if requested."""
         required, constant = self._required(part)
         if required is NOTHING:
             return {}
@@ -252,7 +264,9 @@ class _Search:
         return result
 
     def _required(self, part: _Group) -> tuple[Built, float]:
-        """What every row of the answer matches, without scores; and the score of a row that matches everything."""
+        """Return the conjunction of the required queries, and the constant score contributed by queries that match
+        every row.
+        """
         must = [built for built in part.built[: self._request.required] if built is not EVERYTHING]
         constant = float(sum(part.built[ordinal] is EVERYTHING for ordinal in self._scored))
         if any(built is NOTHING for built in must):
@@ -264,7 +278,9 @@ class _Search:
         return tantivy.Query.boolean_query([(_MUST, built) for built in must]), constant
 
     def _score_query(self, part: _Group) -> tuple[Built, float]:
-        """The required queries and the optional ones with a score, so that a row's score is the sum of the scored."""
+        """Return one query that enforces the required queries and sums the scored ones, and the constant to add to its
+        scores.
+        """
         count = self._request.required
         if count == 1 and len(part.built) == 1 and self._scored and not isinstance(part.built[0], Always):
             return part.built[0], 0.0
@@ -286,7 +302,10 @@ class _Search:
         return tantivy.Query.boolean_query(clauses), constant
 
     def _matching(self, part: _Group, ordinal: int) -> dict[int, np.ndarray | None]:
-        """Rows that match one query, by segment; None: all."""
+        """Return the rows that match query ``ordinal``, by segment.
+
+        None means that all result rows of the segment match.
+        """
         built = part.built[ordinal]
         if ordinal < self._request.required or built is EVERYTHING:
             return dict.fromkeys(part.ordinals)
@@ -314,10 +333,12 @@ class _Search:
 
 
 def _sum(score: float, constant: float) -> float:
+    """Add two scores and round the result to float32."""
     return float(np.float32(score + constant))
 
 
 def _raised(hits: Hits, constant: float) -> Hits:
+    """Return the hits with ``constant`` added to their scores."""
     if not constant:
         return hits
     assert hits.scores is not None
@@ -325,6 +346,7 @@ def _raised(hits: Hits, constant: float) -> Hits:
 
 
 def _flags(found: Mapping[int, np.ndarray | None], ordinal: int, rows: np.ndarray) -> pa.Array:
+    """Return a boolean array that says which of a segment's ``rows`` are among the matches in ``found``."""
     if ordinal not in found:
         return pa.array(np.zeros(len(rows), dtype=bool))
     matching = found[ordinal]
@@ -336,5 +358,5 @@ def _flags(found: Mapping[int, np.ndarray | None], ordinal: int, rows: np.ndarra
 def _batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> pa.RecordBatch:
     if columns:
         return pa.RecordBatch.from_arrays(columns, names=list(sources))
-    # pyarrow keeps the length of a batch without columns when it is made by dropping them.
+    # A batch without columns keeps its row count only if it is made by dropping columns.
     return pa.RecordBatch.from_arrays([pa.nulls(count)], names=["rows"]).select([])

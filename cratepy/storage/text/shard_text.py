@@ -1,7 +1,8 @@
-"""The text side of one shard copy: an index beside each new segment, a view of the live ones, searches.
+"""Manages the text indexes of one shard copy: builds one for each new segment, keeps a view of the live ones, and
+searches it.
 
-In: segments as they are written, states as they are searched. Out: segments with more files; batches. Threads: building may
-go on several times at once (refresh, merges); views are made one at a time; searches share the view of their state.
+Several builds may run concurrently (refresh, merges). Views are created one at a time, and searches of the same
+segments share a view.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _open_views: Final[weakref.WeakSet[ShardText]] = weakref.WeakSet()
 
 
 def _make_room(newcomer: ShardText) -> None:
-    """At most ``TEXT_VIEWS_MAX`` shards have a view."""
+    """Register a shard as having a view, and close the least recently searched views beyond ``TEXT_VIEWS_MAX``."""
     with _open_lock:
         _open_views.add(newcomer)
         excess = len(_open_views) - limits.TEXT_VIEWS_MAX
@@ -52,28 +53,28 @@ def _make_room(newcomer: ShardText) -> None:
 
 
 class ShardText:
-    """See the module."""
+    """The full-text indexes of one shard copy."""
 
     def __init__(self, files: FileSystem, directory: Path) -> None:
         self._files = files
         self._directory = directory
         self._lock = threading.Lock()
         self._maker = ViewMaker(files, directory)
-        #: Segment number → its fields, as far as they were looked at.
+        #: The cached fields of each segment, by segment number.
         self._fields: dict[int, tuple[FieldMeta, ...]] = {}
-        #: Rises with every search of any shard.
+        #: The value of a process-wide search counter at this shard's last search.
         self.searched = 0
         self._view: TextView | None = None
-        #: Made for this view and this layout.
+        #: The cached query builders, with the view and the layout that they were made for.
         self._made: tuple[TextView, Layout, Makers] | None = None
         remove_left_overs(files, directory)
 
     def add_index(
         self, segment: Segment, layout: Layout, beside: Sequence[LiveSegment], *, check: Callable[[], None]
     ) -> None:
-        """Build the text index of a segment that nobody has seen yet. ``beside``: the shard's other segments.
+        """Build the text index of an unpublished segment. ``other_segments`` are the shard's current segments.
 
-        Raises TextIndexFailed and OSError; the segment is the caller's to remove then.
+        Raises TextIndexFailed and OSError, in which case the caller removes the segment.
         """
         if not text_fields(layout.definition):
             return
@@ -83,7 +84,7 @@ class ShardText:
         segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, *entries))
 
     def _known(self, segments: Sequence[LiveSegment]) -> tuple[FieldMeta, ...]:
-        """The fields of the segment with the most."""
+        """Return the index fields of the segment that has the most."""
         widest: tuple[FieldMeta, ...] = ()
         for live in segments:
             if not has_text_index(live):
@@ -94,14 +95,16 @@ class ShardText:
                 try:
                     fields = self._fields_of(live.segment)
                 except FileNotFoundError:
-                    # Another merge has taken it away since; what took its place has its fields.
+                    # Another merge has removed it. The segment that replaced it has its fields.
                     continue
                 self._fields[number] = fields
             widest = max(widest, fields, key=len)
         return widest
 
     def _fields_of(self, segment: Segment) -> tuple[FieldMeta, ...]:
-        """From the file, which is compared with its checksum: what it says goes into the next segment."""
+        """Read a segment's index fields, verifying the file's checksum because they are copied into
+        the next segment.
+        """
         path = self._directory / segment_name(segment.number) / META
         data = self._files.read(path)
         known = next(entry for entry in segment.entry.files if entry.name == META)
@@ -110,22 +113,29 @@ class ShardText:
         return decode_meta(data, str(path)).fields
 
     def search(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> list[pa.RecordBatch]:
-        """Raises StaleRouting, BadRequest, SegmentDamaged, TextIndexFailed; FileNotFoundError: ``segments`` are gone."""
+        """Search the given segments and return record batches.
+
+        Raises StaleRouting, BadRequest, SegmentDamaged and TextIndexFailed, or FileNotFoundError if the segments were
+        merged away.
+        """
         view = self._view_of(segments)
         with contained("the search failed"):
             return search_segments(view, self._makers(view, layout), request, layout)
 
     def matches(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> Matches:
-        """Raises what ``search`` raises."""
+        """Return which rows of the given segments match, without reading them. Raises the same errors as ``search``."""
         view = self._view_of(segments)
         with contained("the search failed"):
             return find_matches(view, self._makers(view, layout), request, layout)
 
     def best(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> list[tuple[Any, ...]]:
-        """Raises what ``search`` raises."""
+        """Return the top rows of a search with a limit, as tuples of SQL values.
+
+        Raises the same errors as ``search``.
+        """
         view = self._view_of(segments)
         makers = self._makers(view, layout)
-        # Not ``contained``, which is three functions to enter and to leave.
+        # Avoid ``translating_errors``, which costs three function calls to enter and leave.
         try:
             usual = usual_query(makers, request)
             if usual is not None:
@@ -142,12 +152,15 @@ class ShardText:
     def short_search(
         self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout, damaged: Damaged
     ) -> ShortSearch | None:
-        """The search, if what it needs has been made before; see :meth:`Shard.short_search`."""
+        """Prepare a top-k search if the view is current and the query's cost is known, otherwise return None.
+
+        See :meth:`Shard.short_search`.
+        """
         made = self._made
         if made is None or made[0].segments is not segments or made[1] is not layout:
             return None
         if any(live.segment.codec != DEFAULT_CODEC for live in segments):
-            return None  # a block is decompressed as a whole
+            return None  # reading one row would decompress a whole block
         with contained("the index cannot be asked"):
             cost = made[2][0][1].cost(request.queries[0])
             usual = None if cost >= UNKNOWN_COST else usual_query(made[2], request)
@@ -169,6 +182,7 @@ class ShardText:
         return made[2]
 
     def _view_of(self, segments: tuple[LiveSegment, ...]) -> TextView:
+        """Return the view of exactly these segments, creating it if necessary."""
         self.searched = next(_searches)
         view = self._view
         if view is not None and view.segments is segments:
@@ -186,7 +200,9 @@ class ShardText:
         return view
 
     def forget(self, numbers: set[int]) -> None:
-        """Segments were merged away: a view would keep their space on disk. The next search makes another."""
+        """Drop cached data for segments that were merged away, including any view that would keep their
+        files on disk.
+        """
         with self._lock:
             self._maker.forget(numbers)
             for number in numbers:
@@ -197,11 +213,11 @@ class ShardText:
 
     @property
     def view_failure(self) -> str | None:
-        """Why segments are searched one by one, or None."""
+        """Return the reason why the segments are searched one by one instead of through a single view, or None."""
         return self._maker.view_failure
 
     def close(self) -> None:
-        """Running searches go on; another one makes a new view."""
+        """Close the current view. Running searches continue, and the next search creates a new view."""
         with _open_lock:
             _open_views.discard(self)
         with self._lock:

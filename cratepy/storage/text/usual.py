@@ -1,9 +1,10 @@
-"""The usual search: the best rows by score of one MATCH, in a shard whose segments are one view.
+"""Implements the fast path for the most common search: the top k rows of one MATCH, in a shard with a single view.
 
-In: the query makers of a view, a request. Out: rows as tuples of SQL values, or None if the request is of another kind (see
-``searching``, which would give the same); one that is short (:class:`ShortSearch`) may run on any thread. A module of its own because the interpreter's steps are what such a search costs beside the
-index: a search that reads a megabyte of postings leaves nothing of us in the processor's caches, and then each object and function
-that is touched for the first time takes as long as ten of them otherwise. So there are few here, and nothing is made that is not given.
+Other requests go through :mod:`cratepy.storage.text.searching`, which would give the same results. A
+:class:`ShortSearch` may run on any thread.
+
+This path avoids temporary objects and extra calls. After a search has read a megabyte of postings the CPU caches are
+cold, and the first use of each Python object or function takes ten times as long as usual.
 """
 
 from __future__ import annotations
@@ -20,18 +21,20 @@ from cratepy.storage.text.queries import Always, Built, QueryMaker
 from cratepy.storage.text.view import SearchableGroup
 
 SCORE: Final = "_score"
-#: A score and the index's address of the row.
+#: A score and the row's tantivy document address.
 Hit = tuple[float, Any]
-#: Fails the copy and says with what.
+#: Fails the shard copy on corruption and returns the error to raise.
 Damaged = Callable[[SegmentDamaged], Exception]
-#: Sources that are not read from one column of the row.
+#: The sources that are not read from a single column.
 _NO_COLUMNS: Final = frozenset({"_docid", "_doc", "_raw", "_match_0"})
 
 
 def usual_query(
     makers: Sequence[tuple[SearchableGroup | None, QueryMaker]], request: SearchRequest
 ) -> tuple[SearchableGroup, Built] | None:
-    """The group to search and the query to ask it; None: the search is not a usual one."""
+    """Return the segment group and the tantivy query if the request qualifies for the top-k fast path,
+    otherwise None.
+    """
     if len(makers) != 1 or request.required != 1 or len(request.queries) != 1 or request.scored is not None:
         return None
     group, maker = makers[0]
@@ -42,8 +45,8 @@ def usual_query(
 
 
 def usual_hits(group: SearchableGroup, query: Built, limit: int) -> list[Hit]:
-    """At most so many rows, the best first."""
-    # More than there are documents would be allocated nevertheless; too many abort the process.
+    """Return the ``limit`` best hits, best first."""
+    # tantivy allocates for the full limit even if there are fewer documents, and a huge limit aborts the process.
     limit = min(limit, group.documents)
     if limit < 1:
         return []
@@ -58,7 +61,7 @@ def usual_values(
     sources: Sequence[str],
     layout: Layout,
 ) -> list[tuple[Any, ...]]:
-    """The rows that were hit."""
+    """Return a tuple of the requested SQL values for each hit."""
     ordinals = group.ordinals
     if len(ordinals) == 1:
         locate = segments[ordinals[0]].segment.locate
@@ -77,7 +80,10 @@ def usual_values(
 
 
 class ShortSearch:
-    """A usual search that takes microseconds, of one state of the shard: what it reads stays as it is, whatever happens to the shard."""
+    """A prepared top-k search that takes microseconds.
+
+    It reads a fixed snapshot of the shard, so later changes do not affect it.
+    """
 
     __slots__ = ("_damaged", "_group", "_layout", "_query", "_request", "_segments", "cost")
 
@@ -96,18 +102,18 @@ class ShortSearch:
         self._segments = segments
         self._request = request
         self._layout = layout
-        #: Entries of the index that it reads, about.
+        #: The estimated number of postings that the search reads.
         self.cost = cost
         self._damaged = damaged
 
     def hits(self) -> list[Hit]:
-        """The best rows, to choose from and to be given to :meth:`rows`; they begin with the score. Raises TextIndexFailed."""
+        """Run the search and return the top (score, address) hits, to pass to :meth:`rows`. Raises TextIndexFailed."""
         assert self._request.limit is not None
         with contained("the search failed"):
             return usual_hits(self._group, self._query, self._request.limit)
 
     def rows(self, hits: Sequence[Hit]) -> list[tuple[Any, ...]]:
-        """These rows as the request wants them. Raises ShardFailed."""
+        """Return the requested columns of the given hits as tuples. Raises ShardFailed."""
         try:
             return usual_values(self._group, self._segments, hits, self._request.sources, self._layout)
         except SegmentDamaged as error:

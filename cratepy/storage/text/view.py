@@ -1,16 +1,17 @@
-"""A shard's text indexes as one searcher: global statistics for scores, dead rows left out by the index itself.
+"""Opens a shard's text indexes as one searcher (a *view*), so that scores use shard-wide statistics and deleted rows
+are skipped.
 
-In: the live segments of a state. Out: a :class:`TextView` of exactly these. A view is a directory of hard links to the text
-files of the segments, with a ``meta.json`` and ``.del`` files that we write; tantivy takes it for an index of its own. It is
-derived data: made at the first search, changed in place when segments or dead rows have changed, removed when the shard is
-closed or opened. A running search keeps the searcher it has: an immutable snapshot that outlives its files.
+A view is a directory of hard links to the segments' text files, plus a ``meta.json`` and ``.del`` files that we write,
+which tantivy opens as an index. It is derived data: created at the first search, updated in place when segments or
+deletes change, and removed when the shard is closed or opened. A running search keeps its searcher, an immutable
+snapshot that outlives its files.
 
-The format we write is internal to tantivy, so there is another way behind the same interface: one index per segment, which
-knows nothing of dead rows; they are left out afterwards, and scores count each segment alone. It is taken when the view
-cannot be opened, and by groups of segments whose fields do not have the same numbers (a bug, not a state one gets into).
+These formats are internal to tantivy, so there is a fallback with the same interface: one index per segment, with
+deleted rows filtered afterwards and per-segment scores. It is used if the view cannot be opened, or if the segments
+number their fields differently (which would be a bug).
 
-Checksums: tantivy verifies nothing, so the files of a segment are compared with its manifest entry before it first joins.
-Threads: an open index owns one that polls ``meta.json``; a shard has one index while all is well.
+tantivy verifies no checksums, so a segment's files are checked against its manifest entry before it first joins a view.
+Each open index has a thread that polls ``meta.json``; normally a shard has one index.
 """
 
 from __future__ import annotations
@@ -51,48 +52,51 @@ _META_JSON: Final = "meta.json"
 
 @dataclass(frozen=True, slots=True)
 class SearchableGroup:
-    """Segments that one searcher covers, in its order."""
+    """A tantivy searcher and the segments that it covers, in its order."""
 
     searcher: Any
     schema: Any
-    #: Source → how its texts were analyzed.
+    #: The metadata, including the analyzer, of each indexed source.
     fields: dict[str, FieldMeta]
-    #: Ordinals of the segments in the state.
+    #: The positions of the segments in the shard's segment list.
     ordinals: tuple[int, ...]
-    #: Of each segment the first of its numbers in ``TIE_FIELD``; none if those of any are not consecutive.
+    #: The first ``TIE_FIELD`` value of each segment. Empty if any segment's values are not consecutive.
     tie_bases: tuple[int, ...]
-    #: Whether a number says which segment it is of: they begin at random.
+    #: True if a tie value identifies its segment. The ranges start at random values, so they may overlap.
     has_distinct_ties: bool
     rows: tuple[int, ...]
-    #: Whether dead rows are never found. If not, whoever searches drops them.
+    #: True if the searcher never returns deleted rows. Otherwise the caller filters them out.
     honours_deletes: bool
-    #: Those that can be found.
+    #: The number of documents that the searcher can return.
     documents: int
 
 
 @dataclass(frozen=True, slots=True)
 class TextView:
-    #: The very tuple of the state this is a view of.
+    #: The exact tuple of segments that this view covers; it is compared by identity.
     segments: tuple[LiveSegment, ...]
     groups: tuple[SearchableGroup, ...]
-    #: Ordinals of segments without a text index: nothing in them was indexed.
+    #: The ordinals of the segments that have no text index.
     without_index: tuple[int, ...]
 
 
 class ViewMaker:
-    """Makes views for a shard; one call at a time."""
+    """Creates and updates the text views of one shard. Not thread-safe."""
 
     def __init__(self, files: FileSystem, directory: Path) -> None:
         self._files = files
         self._directory = directory
-        #: Segment number → its meta, checked against the manifest entry.
+        #: The index metadata of each segment whose files have been verified, by segment number.
         self._checked: dict[int, TextMeta] = {}
         self._room: _Room | None = None
-        #: Why the last state has no view, or None.
+        #: The reason why the last call fell back to per-segment searchers, or None.
         self.view_failure: str | None = None
 
     def make(self, segments: tuple[LiveSegment, ...]) -> TextView:
-        """Raises SegmentDamaged, TextIndexFailed, OSError."""
+        """Return a view of the segments, falling back to one searcher per segment.
+
+        Raises SegmentDamaged, TextIndexFailed and OSError.
+        """
         metas: dict[int, TextMeta] = {}
         for ordinal, live in enumerate(segments):
             if has_text_index(live):
@@ -123,6 +127,7 @@ class ViewMaker:
             self._room = None
 
     def _meta(self, live: LiveSegment) -> TextMeta:
+        """Return a segment's index metadata, verifying the checksums of its text files on first use."""
         segment = live.segment
         meta = self._checked.get(segment.number)
         if meta is None:
@@ -140,6 +145,7 @@ class ViewMaker:
         return meta
 
     def _one_group(self, segments: Sequence[LiveSegment], metas: dict[int, TextMeta]) -> SearchableGroup:
+        """Open all indexed segments with a single searcher that skips deleted rows."""
         widest = max(metas.values(), key=lambda meta: len(meta.fields))
         if self._room is not None and self._room.fields != widest.fields:
             self.close()
@@ -148,17 +154,18 @@ class ViewMaker:
         try:
             searcher = self._room.show([segments[ordinal] for ordinal in metas])
         except BaseException:
-            # Half a change: the next view starts from nothing.
+            # The directory may be half updated, so the next view starts from scratch.
             self.close()
             raise
         return _group(searcher, self._room.schema, widest, segments, metas, honours_deletes=True)
 
     def _group_of_one(self, live: LiveSegment, ordinal: int, meta: TextMeta) -> SearchableGroup:
+        """Open one segment with its own searcher, which does not skip deleted rows."""
         room = _Room(self._files, self._directory, meta)
         try:
             searcher = room.show([LiveSegment(live.segment, None, 0)])
         finally:
-            # The searcher keeps its maps; the index and its thread go.
+            # The searcher keeps its memory maps; the index and its thread are released.
             room.close()
         return _group(searcher, room.schema, meta, {ordinal: live}, {ordinal: meta}, honours_deletes=False)
 
@@ -168,7 +175,7 @@ def has_text_index(live: LiveSegment) -> bool:
 
 
 def _are_compatible(metas: Sequence[TextMeta]) -> bool:
-    """Whether the fields of each begin those of the widest."""
+    """Return True if every segment's field list is a prefix of the longest one."""
     widest = max((meta.fields for meta in metas), key=len)
     return all(meta.fields == widest[: len(meta.fields)] for meta in metas)
 
@@ -198,6 +205,9 @@ def _group(
 
 
 def _tie_bases(searcher: Any, rows: Sequence[int]) -> tuple[int, ...]:
+    """Return the first ``TIE_FIELD`` value of each segment, or an empty tuple if any segment's values are not
+    consecutive.
+    """
     ends = [tantivy.DocAddress(place, row) for place, count in enumerate(rows) for row in (0, count - 1)]
     with contained("the index cannot be read"):
         values = searcher.fast_field_values(TIE_FIELD, ends)
@@ -206,12 +216,13 @@ def _tie_bases(searcher: Any, rows: Sequence[int]) -> tuple[int, ...]:
 
 
 def _are_distinct(bases: Sequence[int], rows: Sequence[int]) -> bool:
+    """Return True if there are tie bases and the segments' ranges of tie values do not overlap."""
     ordered = sorted(zip(bases, rows, strict=False))
     return bool(bases) and all(base + count <= after for (base, count), (after, _) in itertools.pairwise(ordered))
 
 
 class _Room:
-    """A view's directory and the index opened on it."""
+    """The directory of a view and the tantivy index opened on it."""
 
     def __init__(self, files: FileSystem, directory: Path, widest: TextMeta) -> None:
         self.fields = widest.fields
@@ -222,11 +233,14 @@ class _Room:
         self._opstamp = 1
         self._index: Any = None
         self.schema: Any = None
-        #: Number → (generation of its dead rows, opstamp of their file).
+        #: The (deletes generation, opstamp of the ``.del`` file) of each linked segment, by segment number.
         self._shown: dict[int, tuple[int, int]] = {}
 
     def show(self, segments: Sequence[LiveSegment]) -> Any:
-        """A searcher of these segments and no others. After an error the caller closes the room."""
+        """Update the directory to contain exactly these segments, and return a searcher.
+
+        After an error the caller must close it.
+        """
         before = self._shown
         listed = self._put_files(segments)
         temporary = self._path / f"{_META_JSON}.tmp"
@@ -242,6 +256,9 @@ class _Room:
         return searcher
 
     def _put_files(self, segments: Sequence[LiveSegment]) -> list[ViewSegment]:
+        """Link new segments into the directory, write changed ``.del`` files, and return the entries for
+        ``meta.json``.
+        """
         shown: dict[int, tuple[int, int]] = {}
         listed = []
         for live in segments:
@@ -253,7 +270,7 @@ class _Room:
                     expose(self._files, source / f"{PREFIX}{extension}", self._path / f"{one.stem}.{extension}")
             generation, opstamp = self._shown.get(segment.number, (-1, 0))
             if live.deletes is not None and live.deleted and generation != live.generation:
-                # A name is never used again: what is mapped is remembered by path.
+                # Never reuse a file name, because tantivy caches memory maps by path.
                 self._opstamp += 1
                 opstamp = self._opstamp
                 named = ViewSegment(segment.number, segment.rows, live.deleted, opstamp)
@@ -266,7 +283,7 @@ class _Room:
     def _searcher(self) -> Any:
         if self._index is None:
             self._index = tantivy.Index.open(str(self._path))
-            # Reloaded here and by nobody else, so that the searcher is that of the segments just listed.
+            # Reload only here, so that the searcher covers exactly the segments just listed.
             self._index.config_reader("manual")
             for field in self.fields:
                 self._index.register_tokenizer(field.source, analyzer(field.analyzer).native)

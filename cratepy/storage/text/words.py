@@ -1,11 +1,10 @@
-"""The ``standard`` tokenizer over whole columns: texts in which blanks alone separate the words.
+"""Applies the ``standard`` tokenizer to whole columns, producing texts whose words are separated only by spaces.
 
-In: an array of texts at rest. Out: one text per row whose words, split at blanks, are what
-:func:`~cratepy.functions.analysis.tokenizers.split_standard` gives. The index then only needs its fastest tokenizer: with a
-regular expression per text, building was six times slower.
+Splitting the result at spaces gives the same words as :func:`~cratepy.functions.analysis.tokenizers.split_standard`, so
+the index only needs its fastest tokenizer. With a regular expression per text, building was six times slower.
 
-Bytes are classified at once with numpy. Texts of ASCII, Latin and Cyrillic letters need no more; rows with anything else
-(or underscores that touch no word, or words above the limit) are split one by one.
+All bytes are classified at once with numpy, which suffices for ASCII, Latin and Cyrillic letters. Rows with other
+characters, isolated underscores or overlong words are split one by one.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ _SEPARATOR, _LETTER, _DIGIT, _MID_LETTER, _MID_NUMBER, _MID_BOTH, _JOINER, _HARD
 
 
 def _classes() -> np.ndarray:
+    """Return the character class of each of the 256 byte values."""
     classes: np.ndarray = np.full(256, _HARD, dtype=np.uint8)
     for byte in range(128):
         char = chr(byte)
@@ -28,30 +28,31 @@ def _classes() -> np.ndarray:
     for chars, kind in ((":", _MID_LETTER), (",;", _MID_NUMBER), (".'", _MID_BOTH), ("_", _JOINER)):
         for char in chars:
             classes[ord(char)] = kind
-    # Continuation bytes, and the first bytes of U+00C0-U+017F and U+0400-U+047F: all letters but U+00D7 and U+00F7.
+    # Continuation bytes, and the lead bytes of U+00C0-U+017F and U+0400-U+047F. All are letters except U+00D7 and
+    # U+00F7.
     classes[0x80:0xC0] = _LETTER
     classes[[0xC3, 0xC4, 0xC5, 0xD0, 0xD1]] = _LETTER
     return classes
 
 
 _BLANK: Final = 32
-#: Tables for ``bytes.translate``, which takes a tenth of the time of numpy's indexing.
+#: A table for ``bytes.translate``, which takes a tenth of the time of numpy's indexing.
 _CLASSES: Final = _classes().tobytes()
-#: A byte that separates becomes a blank, all others stay.
+#: Maps separator bytes to a space and leaves all others unchanged.
 _BLANKED: Final = np.where(_classes() == _SEPARATOR, _BLANK, np.arange(256)).astype(np.uint8).tobytes()
 
 
-#: Bytes of text that are looked at together.
+#: The number of bytes of text that are processed at a time.
 _PIECE_BYTES: Final = 1 << 18
 
 
 def separated(text: str) -> str:
-    """One text, in the form of :func:`separated_column`."""
+    """Return the words of one text joined by spaces."""
     return " ".join(split_standard(text))
 
 
 def separated_column(array: pa.Array) -> list[str | None]:
-    """Per row the words of a text with blanks between them; NULL stays. ``array``: string."""
+    """Return each text of a ``string`` array with its words separated by spaces. NULL stays None."""
     assert array.type == pa.string()
     rows = len(array)
     if rows == 0:
@@ -60,7 +61,7 @@ def separated_column(array: pa.Array) -> list[str | None]:
     size = int(offsets[-1]) - int(offsets[0])
     if size == 0:
         return [None if text is None else "" for text in array.to_pylist()]
-    # Pieces that stay in the processor's cache, which is passed over ten times.
+    # Work in slices that fit in the CPU cache, because each is traversed ten times.
     step = max(1, rows * _PIECE_BYTES // size)
     texts: list[str | None] = []
     for first in range(0, rows, step):
@@ -102,7 +103,7 @@ def _separated_piece(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
     if not hard_rows:
         texts = pa.StringArray.from_buffers(rows, buffers[1], buffers[2], validity).to_pylist()
         return texts
-    # What was blanked in a hard row may be no UTF-8 any more, but it is not looked at.
+    # A row that needs the slow path may no longer be valid UTF-8, but it is replaced before decoding.
     raw = pa.BinaryArray.from_buffers(pa.binary(), rows, buffers).to_pylist()
     for row in hard_rows:
         text = array[row].as_py()
@@ -111,7 +112,9 @@ def _separated_piece(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
 
 
 def _blank_outer_marks(at: np.ndarray, kinds: np.ndarray, words: np.ndarray, begins_row: np.ndarray) -> None:
-    """``.``, ``'``, ``:``, ``,``, ``;`` stay between two letters or two digits of one row, as Unicode says."""
+    """Replace ``.``, ``'``, ``:``, ``,`` and ``;`` by spaces, unless Unicode's rules keep them between two letters or
+    two digits of a row.
+    """
     mark = kinds[at]
     before = kinds[np.maximum(at - 1, 0)]
     after = kinds[np.minimum(at + 1, len(kinds) - 1)]
@@ -122,7 +125,9 @@ def _blank_outer_marks(at: np.ndarray, kinds: np.ndarray, words: np.ndarray, beg
 
 
 def _lonely_joiners(at: np.ndarray, kinds: np.ndarray, begins_row: np.ndarray) -> np.ndarray:
-    """Underscores belong to the word beside them; these have none, and may be no word at all."""
+    """Return the offsets of the underscores that have no adjacent letter or digit, and so may not
+    belong to any word.
+    """
     before = kinds[np.maximum(at - 1, 0)]
     after = kinds[np.minimum(at + 1, len(kinds) - 1)]
     has_before = ((before == _LETTER) | (before == _DIGIT)) & ~begins_row[at]
@@ -131,7 +136,10 @@ def _lonely_joiners(at: np.ndarray, kinds: np.ndarray, begins_row: np.ndarray) -
 
 
 def _within_long_words(words: np.ndarray, begins_row: np.ndarray) -> np.ndarray:
-    """A byte at least of each word above the limit: it covers a whole stretch of half its length, wherever it begins."""
+    """Return at least one byte offset inside every overlong word.
+
+    Wherever it starts, such a word fully covers an aligned window of half the length limit.
+    """
     stretch = TOKEN_CHARS_MAX // 2 + 1
     count = len(words) // stretch
     ends = (words[: count * stretch] == _BLANK) | begins_row[: count * stretch]

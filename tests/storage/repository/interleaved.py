@@ -1,7 +1,7 @@
-"""A store under several users at once, who take turns in an order drawn from a seed, are slow, fail and die between any two requests.
+"""Simulates an object store with several concurrent users, who can be slow, fail or die between any two requests.
 
-Each user is a thread that stops before every request. The world lets one go on at a time, so a history can be repeated. A request that is not
-answered within the time that the product gives it is given up; up to then it may still be done.
+Each user is a thread that stops before every request. The world releases one at a time in a seeded order, so histories
+are reproducible. A request may take effect at any time until the product's timeout, after which it is abandoned.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from cratepy.clock import FakeClock
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.storage.repository.objects import ObjectMissing, StoredObject
 
-#: How long a request may be on its way.
+#: How long a request can be in flight.
 PATIENCE_S = limits.REPOSITORY_RETRY_S + limits.REPOSITORY_REQUEST_S
 
 
 class Killed(BaseException):
-    """The process of a user is gone."""
+    """The user's process has died."""
 
 
 @dataclass
@@ -36,7 +36,7 @@ class _User:
 
 
 class World:
-    """``check`` is called after every request that was done."""
+    """The shared objects, clock and scheduler of the simulation. ``check`` is called after every executed request."""
 
     def __init__(self, seed: int, *, check: Callable[[], None]) -> None:
         self.random = random.Random(seed)
@@ -48,7 +48,7 @@ class World:
         self.problems: list[BaseException] = []
 
     def add(self, work: Callable[[], None]) -> None:
-        """One more user."""
+        """Add a user that runs ``work``."""
 
         def run() -> None:
             self._here.user = user
@@ -56,7 +56,7 @@ class World:
             try:
                 work()
             except (Killed, CrateError, ObjectMissing):
-                pass  # What it leaves is what the test is about.
+                pass  # The test only checks the state that it leaves.
             except BaseException as error:
                 self.problems.append(error)
             user.is_over = True
@@ -67,7 +67,7 @@ class World:
         user.thread.start()
 
     def request(self, act: Callable[[], Any]) -> Any:
-        """Called by a user: waits for its turn."""
+        """Wait for the calling user's turn, then execute or fail its request."""
         user: _User = self._here.user
         user.asked_at = self.clock.monotonic()
         user.has_stopped.release()
@@ -84,7 +84,7 @@ class World:
         return answer
 
     def run(self) -> None:
-        """Until all are done."""
+        """Schedule the users until all have finished."""
         while waiting := [user for user in self._users if not user.is_over]:
             user = self.random.choice(waiting)
             late = [one for one in waiting if self.clock.monotonic() - one.asked_at >= PATIENCE_S and one.asked_at]
@@ -103,7 +103,7 @@ class World:
 
 
 class TurnStore:
-    """The store of a :class:`World`, for its users."""
+    """The object store through which the users of a :class:`World` access it."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -1,4 +1,4 @@
-"""Small shards for tests of repositories: manifests whose files are a few bytes."""
+"""Builds manifests of tiny shards for the repository tests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cratepy.storage.repository.transfer import ShardFile
 
 
 def content(table: str, segment: int, name: str) -> bytes:
-    """The bytes of a file."""
+    """Return the contents of a fake segment file."""
     return f"{table}/{segment}/{name}".encode()
 
 
@@ -22,7 +22,7 @@ def _entry(table: str, segment: int, name: str) -> FileEntry:
 
 
 def manifest(table: str, segments: Sequence[int]) -> Manifest:
-    """A shard with these segments."""
+    """Return the manifest of a shard with these segments."""
     return Manifest(
         table_uuid=table,
         shard=0,
@@ -43,13 +43,13 @@ def manifest(table: str, segments: Sequence[int]) -> Manifest:
 
 
 def pieces(table: str, file: ShardFile) -> list[bytes]:
-    """What the disk of the shard gives."""
+    """Return a file's chunks as the shard's disk would provide them."""
     folder, _, name = file.name.partition("/")
     return [content(table, int(folder.removeprefix("seg-")), name)]
 
 
 def head(name: str, contents: str, size: int) -> SnapshotHead:
-    """Of a snapshot without tables."""
+    """Return the head of a snapshot without tables."""
     return SnapshotHead(
         id=name,
         name=name,

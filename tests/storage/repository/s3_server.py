@@ -1,7 +1,8 @@
-"""A small server that speaks S3's protocol, on loopback, and fails when it is told to.
+"""Provides a small S3-compatible server on loopback that can be made to fail.
 
-Source: the API reference of Amazon S3 (PutObject, GetObject, ListObjectsV2, DeleteObjects, CreateMultipartUpload, UploadPart,
-CompleteMultipartUpload, AbortMultipartUpload). Lists come in pages of three. Objects are in memory.
+Objects are kept in memory, and listings come in pages of three. Source: the Amazon S3 API reference (PutObject,
+GetObject, ListObjectsV2, DeleteObjects, CreateMultipartUpload, UploadPart, CompleteMultipartUpload,
+AbortMultipartUpload).
 """
 
 from __future__ import annotations
@@ -27,9 +28,12 @@ _SPACE = 'xmlns="http://s3.amazonaws.com/doc/2006-03-01/"'
 
 @dataclass
 class S3Server:
-    """A context manager; ``troubles`` are the fates of the next requests: ``error``, ``slow down``, ``cut``, ``late``."""
+    """The server, as a context manager.
 
-    #: What has to be in the header Authorization.
+    ``troubles`` queues faults for the next requests: ``error``, ``slow down``, ``cut`` or ``late``.
+    """
+
+    #: The text that the Authorization header must contain.
     credential: str = f"Credential={ACCESS_KEY}/"
     objects: dict[str, tuple[bytes, datetime]] = field(default_factory=dict)
     troubles: deque[str] = field(default_factory=deque)
@@ -65,10 +69,12 @@ class _Handler(BaseHTTPRequestHandler):
     state: S3Server
 
     def log_message(self, format: str, *args: Any) -> None:
-        """Tests look at ``requests``."""
+        """Log nothing; tests inspect ``requests`` instead."""
 
     def _begin(self) -> tuple[str, dict[str, str], bytes] | None:
-        """Key, query and body; None if the request has been answered."""
+        """Parse the request and return its key, query and body, or None if a fault or refusal has
+        already handled it.
+        """
         parts = urlsplit(self.path)
         query = {name: values[0] for name, values in parse_qs(parts.query, keep_blank_values=True).items()}
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
@@ -182,7 +188,7 @@ class _Handler(BaseHTTPRequestHandler):
         self._answer(206, piece, Content_Range=place, **facts)
 
     def _page(self, query: dict[str, str]) -> bytes:
-        """ListObjectsV2: keys behind the last one of the page before."""
+        """Return the ListObjectsV2 page that follows the continuation token."""
         prefix, after = query.get("prefix", ""), query.get("continuation-token", "")
         keys = sorted(key for key in self.state.objects if key.startswith(prefix) and key > after)
         page = keys[:PAGE]

@@ -1,6 +1,6 @@
-"""A snapshot that was reported keeps every file it needs, whoever cleans, dies, or is slow meanwhile.
+"""Checks that a completed snapshot keeps all its files despite concurrent cleanups, crashes and slow nodes.
 
-Several clusters make and drop snapshots that share files, in one repository, in hundreds of random histories.
+In hundreds of random histories, several clusters create and drop snapshots that share files in one repository.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _HISTORIES = 300
 class _History:
     def __init__(self, seed: int) -> None:
         self.world = World(seed, check=self.check)
-        #: Snapshots that somebody was told of, and what they need.
+        #: The snapshots that were reported as complete, and the objects that each needs.
         self.reported: dict[str, set[str]] = {}
         self.made = 0
         for number in range(self.world.random.randint(2, 4)):
@@ -89,7 +89,7 @@ class _History:
 
 
 def _fails() -> int | None:
-    """The first history in which a snapshot loses a file."""
+    """Return the first seed whose history makes a snapshot lose a file, or None."""
     for seed in range(_HISTORIES):
         try:
             _History(seed).run()
@@ -98,7 +98,7 @@ def _fails() -> int | None:
     return None
 
 
-def test_no_snapshot_that_was_reported_ever_lacks_a_file() -> None:
+def test_a_completed_snapshot_never_loses_a_file() -> None:
     made = 0
     for seed in range(_HISTORIES):
         history = _History(seed)
@@ -112,12 +112,12 @@ def _sees_nobody(self: Claim, kind: str) -> list[str]:
     return []
 
 
-def test_the_histories_find_out_if_nobody_looks_for_claims(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_histories_detect_lost_files_if_claims_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Claim, "others", _sees_nobody)
     assert _fails() is not None
 
 
-def test_who_was_too_slow_makes_no_snapshot_even_if_it_hurries_afterwards(tmp_path: Path) -> None:
+def test_an_expired_claim_creates_no_snapshot_even_after_renewal(tmp_path: Path) -> None:
     clock, store = FakeClock(), DirectoryStore(tmp_path, writer="w")
     claim = Claim(store, "snapshot", id="s", clock=clock)
     claim.renew()
@@ -137,7 +137,7 @@ def test_who_was_too_slow_makes_no_snapshot_even_if_it_hurries_afterwards(tmp_pa
     assert SnapshotLibrary(store).head_keys() == []
 
 
-def test_cleaning_waits_for_who_lives_and_removes_what_only_the_dead_knew_of(tmp_path: Path) -> None:
+def test_cleanup_defers_to_live_claims_and_removes_the_files_of_expired_ones(tmp_path: Path) -> None:
     clock, store, shard = FakeClock(), DirectoryStore(tmp_path, writer="w"), manifest("t", [1, 2])
     Claim(store, "snapshot", id="other", clock=clock).renew()
     for file in missing_files(store, shard):
@@ -151,6 +151,6 @@ def test_cleaning_waits_for_who_lives_and_removes_what_only_the_dead_knew_of(tmp
     assert list(store.names("data")) == []
 
 
-def test_heads_say_what_they_said() -> None:
+def test_a_snapshot_head_round_trips_through_msgpack() -> None:
     one = head("s", "contents/x", 5)
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(one), type=SnapshotHead) == one

@@ -1,4 +1,4 @@
-"""Repositories on a server that speaks S3's protocol: lists of several pages, big objects in parts, failures, and secrets that stay secret."""
+"""Tests repositories on an S3-compatible server: paged listings, multipart uploads, failures and masked secrets."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_objects_are_written_read_listed_and_deleted() -> None:
         assert list(store.names("nothing")) == []
 
 
-def test_a_big_object_goes_in_parts_and_comes_in_pieces() -> None:
+def test_a_large_object_is_uploaded_in_parts_and_downloaded_in_chunks() -> None:
     with S3Server() as server:
         store = open_store(_repository(server))
         store.put("data/big", _pieces(12), 12 * limits.MIB)
@@ -60,7 +60,7 @@ def test_a_big_object_goes_in_parts_and_comes_in_pieces() -> None:
         assert b"".join(store.pieces("data/big", 12 * limits.MIB)) == b"".join(_pieces(12))
 
 
-def test_what_goes_wrong_while_an_object_is_read_ends_it_and_leaves_nothing() -> None:
+def test_an_error_while_reading_the_source_aborts_the_upload_and_leaves_nothing() -> None:
     def broken() -> Iterator[bytes]:
         yield from _pieces(11)
         raise OSError("the disk is gone")
@@ -71,7 +71,7 @@ def test_what_goes_wrong_while_an_object_is_read_ends_it_and_leaves_nothing() ->
         assert server.objects == {}
 
 
-def test_requests_that_fail_for_a_while_are_repeated() -> None:
+def test_requests_that_fail_temporarily_are_retried() -> None:
     with S3Server() as server:
         store = open_store(_repository(server))
         server.troubles.extend(["error", "slow down"])
@@ -82,7 +82,7 @@ def test_requests_that_fail_for_a_while_are_repeated() -> None:
         assert [found.name for found in store.names("data")] == ["data/a"]
 
 
-def test_errors_tell_what_is_wrong_and_no_secrets() -> None:
+def test_errors_name_the_cause_and_contain_no_secrets() -> None:
     with S3Server() as server:
         server.troubles.extend(["error"] * 2)
         for settings, reason in (
@@ -104,8 +104,8 @@ def _google_key() -> str:
     return key.private_bytes(encoding, form, serialization.NoEncryption()).decode()
 
 
-def test_googles_storage_is_asked_with_a_token_that_the_key_signs() -> None:
-    """It speaks S3's protocol but for the signature. The key is written as in Google's file, in one line."""
+def test_google_cloud_storage_requests_carry_a_token_signed_with_the_key() -> None:
+    """Its protocol is S3's except for the signature. The key is given on one line, as in Google's JSON file."""
     with S3Server(credential="Bearer ey") as server:
         key = _google_key()
         settings = {
@@ -126,7 +126,7 @@ def test_googles_storage_is_asked_with_a_token_that_the_key_signs() -> None:
         assert server.objects == {}
 
 
-def test_azures_storage_is_asked_with_a_signature_of_the_accounts_key() -> None:
+def test_azure_requests_are_signed_with_the_account_key() -> None:
     with S3Server(credential="SharedKey someone:") as server:
         settings = {
             "account": "someone",

@@ -1,4 +1,4 @@
-"""Shards in a repository and back: only what is new is sent, and nothing damaged is taken for whole."""
+"""Checks that only new shard files are uploaded to a repository, and that corrupt ones are never accepted."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.storage.shards import delete, insert, open_shard, scanned
 
 
 def _free(_size: int) -> None:
-    """No pace."""
+    """Do not throttle."""
 
 
 def _filled(path: Path) -> Shard:
@@ -40,7 +40,7 @@ def _filled(path: Path) -> Shard:
 
 
 def _sent(shard: Shard, store: DirectoryStore) -> int:
-    """How many bytes were new."""
+    """Upload the shard's missing files and return their total size."""
     manifest = shard.replication.hold()
     missing = missing_files(store, manifest)
     for file in missing:
@@ -58,7 +58,7 @@ def test_a_second_snapshot_sends_only_what_has_changed(tmp_path: Path) -> None:
     assert 0 < _sent(shard, store) < everything / 3
 
 
-def test_a_copy_made_of_a_repository_has_all_rows(tmp_path: Path) -> None:
+def test_a_copy_restored_from_a_repository_has_all_rows(tmp_path: Path) -> None:
     shard, store = _filled(tmp_path / "shard"), DirectoryStore(tmp_path / "repository", writer="w")
     _sent(shard, store)
     manifest = shard.replication.hold()
@@ -73,7 +73,7 @@ def test_a_copy_made_of_a_repository_has_all_rows(tmp_path: Path) -> None:
     assert len(scanned(shard)) == 898
 
 
-def test_a_file_that_the_disk_has_damaged_is_not_sent(tmp_path: Path) -> None:
+def test_a_file_that_is_corrupt_on_disk_is_not_uploaded(tmp_path: Path) -> None:
     shard, store = _filled(tmp_path / "shard"), DirectoryStore(tmp_path / "repository", writer="w")
     file = missing_files(store, shard.replication.hold())[0]
 
@@ -89,7 +89,7 @@ def test_a_file_that_the_disk_has_damaged_is_not_sent(tmp_path: Path) -> None:
     assert list(store.names("data")) == []
 
 
-def test_a_file_that_was_cut_off_in_the_repository_is_sent_again_and_a_damaged_one_is_refused(tmp_path: Path) -> None:
+def test_a_corrupt_or_missing_repository_file_is_refused_and_a_missing_one_is_uploaded_again(tmp_path: Path) -> None:
     shard, store = _filled(tmp_path / "shard"), DirectoryStore(tmp_path / "repository", writer="w")
     _sent(shard, store)
     manifest = shard.replication.hold()
@@ -112,8 +112,8 @@ def test_a_file_that_was_cut_off_in_the_repository_is_sent_again_and_a_damaged_o
     assert missing_files(store, manifest) == [file]
 
 
-def test_damaged_heads_and_contents_are_told_from_missing_ones(tmp_path: Path) -> None:
-    """Every byte of a head changed, one at a time."""
+def test_corrupt_heads_and_contents_and_missing_contents_are_detected(tmp_path: Path) -> None:
+    """Changes every byte of the head and the contents, one at a time."""
     store = DirectoryStore(tmp_path, writer="w")
     library = SnapshotLibrary(store)
     library.write(
@@ -143,13 +143,13 @@ def test_damaged_heads_and_contents_are_told_from_missing_ones(tmp_path: Path) -
         library.contents(head)
 
 
-def test_names_of_snapshots_survive_as_names_of_objects() -> None:
+def test_snapshot_names_round_trip_through_object_names() -> None:
     for name in ("plain-1_x", "täglich", "a.b", "a=b", "%41", "2026.12.22"):
         assert set(object_name(name)) <= set("abcdefghijklmnopqrstuvwxyz0123456789-_=")
         assert name_of(head_key(name, "some-id")) == name
 
 
-def test_an_object_that_is_not_finished_is_none(tmp_path: Path) -> None:
+def test_an_unfinished_put_leaves_the_old_object(tmp_path: Path) -> None:
     store = DirectoryStore(tmp_path, writer="w")
     store.put("data/x", [b"old"], 3)
 

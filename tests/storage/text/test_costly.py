@@ -1,4 +1,4 @@
-"""Texts that an analyzer cannot be asked to split: no refresh, merge or opening fails for them, and no row is lost."""
+"""Checks that texts that are too costly to analyze fail no refresh, merge or opening, and lose no row."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def costly(*, is_named: bool = False) -> TableDefinition:
     return fulltext("bad", analyzers=(bad,))
 
 
-def test_such_rows_are_named_before_they_are_written() -> None:
+def test_rows_too_costly_to_analyze_are_reported_before_the_write() -> None:
     columns = {1: pa.array([1, 2, 3]), 2: pa.array(["x,y", BAD, None])}
     for definition in (costly(), costly(is_named=True)):
         assert len(costly_fields(definition)) == 1
@@ -41,7 +41,7 @@ def test_such_rows_are_named_before_they_are_written() -> None:
 
 
 @pytest.mark.parametrize("is_named", [False, True])
-def test_one_that_was_written_all_the_same_is_a_row_without_words(
+def test_a_costly_text_that_was_written_anyway_is_kept_but_not_indexed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
 ) -> None:
     monkeypatch.setattr(limits, "REGEX_S", 0.01)
@@ -64,7 +64,7 @@ def test_one_that_was_written_all_the_same_is_a_row_without_words(
     assert shard.failure is None
 
 
-def test_the_words_of_several_texts_of_a_row_stop_at_the_costly_one(
+def test_a_costly_row_with_several_texts_does_not_affect_other_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REGEX_S", 0.01)

@@ -1,4 +1,4 @@
-"""The power is cut at every call to the disk: what was durable is found again, by reading and by searching alike."""
+"""Cuts the power throughout a workload and checks that both reads and searches find all durable rows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ DIRECTORY = Path("/data/indices/table-1/0/copy-1")
 
 
 def life(shard: Shard, durable: dict[str, str]) -> None:
-    """Writes, refreshes, a flush, a merge; ``durable`` is what a restart must show at least."""
+    """Run writes, refreshes, a flush and a merge, recording in ``durable`` the rows that must survive a restart."""
     for round_number in range(3):
         rows = {f"r{round_number}-{n}": (n, f"x w{round_number}") for n in range(3)}
         shard.write(insert(rows))

@@ -1,4 +1,4 @@
-"""What goes wrong with text indexes: panics, full disks, damage, views that cannot be made; no row is lost by any of it."""
+"""Checks that no row is lost when text indexes hit panics, full disks, corruption or views that cannot be opened."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ DIRECTORY = Path("/data/indices/table-1/0/copy-1")
 
 
 def panic() -> None:
-    """A real one: a search for no hits."""
+    """Trigger a real tantivy panic by searching with a limit of 0."""
     builder = tantivy.SchemaBuilder()
     builder.add_text_field("t")
     tantivy.Index(builder.build()).searcher().search(tantivy.Query.all_query(), limit=0)
 
 
-def test_panics_become_errors_and_a_full_disk_stays_one() -> None:
+def test_panics_become_errors_and_a_full_disk_becomes_an_os_error() -> None:
     with pytest.raises(TextIndexFailed, match="x: the index library panicked"), contained("x"):
         panic()
     with pytest.raises(TextIndexFailed, match="x: bad"), contained("x"):
@@ -63,14 +63,14 @@ def test_a_build_that_panics_fails_the_refresh_and_loses_no_row(tmp_path: Path) 
         shard.write(insert({"b": (2, "x")}))
         assert not (tmp_path / "s" / segment_name(1)).exists()
         shard.close()
-        # Also while the shard is opened: its rows are found by id, and by search once the index can be built.
+        # The same holds at opening: rows are found by id, and by search once the index can be built.
         shard = open_shard(tmp_path / "s", definition=fulltext(), create=False)
         assert shard.get(["a", "b"], ["c2"]) == [("x",), ("x",)]
     shard.refresh()
     assert found(shard, match("x")) == ["a", "b"]
 
 
-def test_a_full_disk_while_building_is_a_full_disk(tmp_path: Path) -> None:
+def test_a_full_disk_during_an_index_build_raises_disk_full(tmp_path: Path) -> None:
     def full() -> None:
         raise ValueError("No space left on device")
 
@@ -84,7 +84,7 @@ def test_a_full_disk_while_building_is_a_full_disk(tmp_path: Path) -> None:
     assert found(shard, match("x")) == ["a"]
 
 
-def test_an_index_that_lost_rows_is_not_taken(tmp_path: Path) -> None:
+def test_an_index_that_lacks_rows_is_rejected(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=fulltext())
     shard.write(insert({"a": (1, "x")}))
     with pytest.MonkeyPatch.context() as patch:
@@ -113,7 +113,7 @@ def test_a_merge_whose_index_cannot_be_built_changes_nothing(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("name", ["text.meta", *(f"text.{extension}" for extension in EXTENSIONS)])
 @pytest.mark.parametrize("place", [0.0, 0.5, 0.99])
-def test_a_damaged_text_file_is_found_before_it_answers(tmp_path: Path, name: str, place: float) -> None:
+def test_a_corrupt_text_file_is_detected_before_it_is_searched(tmp_path: Path, name: str, place: float) -> None:
     shard = open_shard(tmp_path / "s", definition=fulltext())
     shard.write(insert({f"i{n}": (n, f"x {n}") for n in range(50)}))
     shard.flush()
@@ -144,7 +144,7 @@ def test_a_missing_text_file_is_found_at_open(tmp_path: Path) -> None:
 
 
 def several_segments(directory: Path) -> Shard:
-    """Rows i0 to i29 in three segments, i5 and i15 dead, i25 replaced."""
+    """Return a shard with rows i0 to i29 from three refreshes, with i5 and i15 deleted and i25 replaced."""
     shard = open_shard(directory / "s", definition=fulltext())
     for first in (0, 10, 20):
         shard.write(insert({f"i{n}": (n, "x" if n % 2 else "x y y") for n in range(first, first + 10)}))
@@ -155,7 +155,7 @@ def several_segments(directory: Path) -> Shard:
     return shard
 
 
-def test_a_view_that_cannot_be_opened_gives_way_to_one_index_per_segment(
+def test_a_view_that_cannot_be_opened_falls_back_to_one_index_per_segment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shard = several_segments(tmp_path)
@@ -163,7 +163,7 @@ def test_a_view_that_cannot_be_opened_gives_way_to_one_index_per_segment(
     calls: list[int] = []
 
     def broken_once(*arguments: Any, **more: Any) -> bytes:
-        # One index per segment is opened with the same function's help.
+        # The per-segment fallback uses the same function, so fail only once.
         calls.append(1)
         return b"{not json" if len(calls) == 1 else real(*arguments, **more)
 
@@ -185,7 +185,9 @@ def test_a_view_that_cannot_be_opened_gives_way_to_one_index_per_segment(
     assert found(shard, match("x")) == alive[1:]
 
 
-def test_segments_whose_fields_do_not_fit_are_searched_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_segments_with_incompatible_fields_are_searched_separately(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shard = several_segments(tmp_path)
     monkeypatch.setattr(view, "_are_compatible", lambda metas: False)
     assert len(found(shard, match("x"))) == 27
@@ -193,10 +195,10 @@ def test_segments_whose_fields_do_not_fit_are_searched_alone(tmp_path: Path, mon
     assert shard.text_view_failure == "its segments number their fields differently"
 
 
-def test_a_segment_merged_away_while_a_view_is_made_is_looked_for_in_the_next_state(
+def test_a_search_is_retried_if_a_merge_removes_a_segment_while_the_view_is_built(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The view is half changed then: a search after it must not go on with the half."""
+    """The view is then half updated, and later searches must not use it."""
     shard = several_segments(tmp_path)
     assert len(found(shard, match("x"))) == 27
     real = scratch.expose
@@ -211,7 +213,7 @@ def test_a_segment_merged_away_while_a_view_is_made_is_looked_for_in_the_next_st
     shard.write(insert({"new": (1, "fresh")}))
     shard.refresh()
     monkeypatch.setattr(view, "expose", expose)
-    # A merge drops the shard's view itself, which waits for the maker: here it is the maker, so that is left out.
+    # A merge would drop the view and wait for the view lock, which this thread holds, so skip that step.
     monkeypatch.setattr(ShardText, "forget", lambda text, numbers: None)
     assert found(shard, match("fresh")) == ["new"]
     assert len(found(shard, match("x"))) == 27
@@ -234,7 +236,7 @@ def test_a_segment_merged_away_while_another_is_built_does_not_fail_the_copy(
     assert len(found(shard, match("x"))) == 27
 
 
-def test_numbers_that_two_segments_share_are_not_used(tmp_path: Path) -> None:
+def test_overlapping_tie_ranges_are_not_used(tmp_path: Path) -> None:
     assert view._are_distinct((10, -20, 15), (5, 5, 5))
     assert not view._are_distinct((10, 15), (6, 5))
     assert not view._are_distinct((), (6, 5))
@@ -247,7 +249,7 @@ def test_numbers_that_two_segments_share_are_not_used(tmp_path: Path) -> None:
         assert found(shard, match("y")) == expected
 
 
-def test_a_view_follows_refreshes_and_forgets_what_is_gone(tmp_path: Path) -> None:
+def test_a_view_follows_refreshes_and_removes_obsolete_files(tmp_path: Path) -> None:
     shard = several_segments(tmp_path)
     threads = threading.active_count()
     directory = tmp_path / "s" / "view"
@@ -266,14 +268,14 @@ def test_a_view_follows_refreshes_and_forgets_what_is_gone(tmp_path: Path) -> No
     kept = sorted(path.suffix for path in room.iterdir() if path.name.startswith("0"))
     assert kept == sorted([".del", *(f".{extension}" for extension in EXTENSIONS)]), "of one segment and its dead rows"
     assert threading.active_count() == threads
-    # Hard links: a view takes no space.
+    # A view consists of hard links and takes no space.
     linked = [path for path in room.iterdir() if path.name.startswith("0") and path.suffix != ".del"]
     assert all(path.stat().st_nlink == 2 for path in linked)
     shard.close()
     assert not directory.exists()
 
 
-def test_few_views_are_open_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_open_views_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cratepy.limits.TEXT_VIEWS_MAX", 2)
     shards = []
     for name in "abc":
@@ -297,7 +299,7 @@ def test_a_merge_frees_the_space_that_a_view_held(tmp_path: Path) -> None:
     assert len(found(shard, match("x"))) == 27
 
 
-def test_what_a_killed_process_left_is_removed_at_open(tmp_path: Path) -> None:
+def test_leftovers_of_a_killed_process_are_removed_at_open(tmp_path: Path) -> None:
     shard = several_segments(tmp_path)
     shard.close()
     for name in (scratch.VIEW, scratch.BUILD):
@@ -309,7 +311,7 @@ def test_what_a_killed_process_left_is_removed_at_open(tmp_path: Path) -> None:
     assert len(found(shard, match("x"))) == 27
 
 
-def test_a_simulated_disk_has_views_beside_it() -> None:
+def test_views_work_with_a_simulated_disk() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk, definition=fulltext())
     shard.write(insert({"a": (1, "x"), "b": (2, "y")}))
@@ -339,8 +341,11 @@ def test_where_links_are_not_possible_files_are_copied(tmp_path: Path, monkeypat
     assert shard.text_view_failure is None
 
 
-def test_searches_go_on_while_segments_come_and_go(tmp_path: Path) -> None:
-    """Four searchers against one writer: each answer is that of some state, so i100 is always found once."""
+def test_searches_keep_working_while_segments_are_added_and_merged(tmp_path: Path) -> None:
+    """Four searchers run against one writer.
+
+    Each result reflects some consistent state, so i100 is always found once.
+    """
     shard = several_segments(tmp_path)
     shard.write(insert({"i100": (100, "steady")}))
     shard.refresh()
@@ -370,8 +375,8 @@ def test_searches_go_on_while_segments_come_and_go(tmp_path: Path) -> None:
     assert shard.text_view_failure is None
 
 
-def test_scores_count_dead_rows_until_they_are_merged_away(tmp_path: Path) -> None:
-    """As Lucene's do: statistics are those of the segments."""
+def test_scores_count_deleted_rows_until_they_are_merged_away(tmp_path: Path) -> None:
+    """As in Lucene, the statistics are those of the segments."""
     shard = open_shard(tmp_path / "s", definition=fulltext())
     texts: dict[str, str | None] = {f"i{n}": "x" if n % 2 else "y y" for n in range(20)}
     shard.write(insert({row_id: (1, text) for row_id, text in texts.items()}))

@@ -1,4 +1,4 @@
-"""The bytes of text.meta, and those of tantivy's that we write or check: internal formats, so they are kept here."""
+"""Pins the bytes of text.meta and of the internal tantivy formats that we write or check."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ _META = TextMeta(
 )
 
 
-def test_the_bytes_of_a_meta_file() -> None:
+def test_a_meta_file_has_the_expected_bytes() -> None:
     data = encode_meta(_META)
     assert data.startswith(b"CRPYTEXT\x01\x00\x00\x00\x00\x00\x00\x00\x95\x03\x07")
     assert decode_meta(data, "x") == _META
 
 
 @pytest.mark.parametrize("cut", [0, 7, 15, 16, 20, -1])
-def test_a_cut_meta_file_is_damaged(cut: int) -> None:
+def test_a_truncated_meta_file_is_corrupt(cut: int) -> None:
     with pytest.raises(ShardFailed, match="damaged"):
         decode_meta(encode_meta(_META)[:cut], "x")
 
@@ -51,7 +51,7 @@ def test_a_newer_format_is_refused() -> None:
         decode_meta(bytes(data), "x")
 
 
-def test_the_bytes_of_a_deletes_file() -> None:
+def test_a_deletes_file_has_the_expected_bytes() -> None:
     data = deletes_file(70, BitMap([0, 65]))
     assert data[:4] == (70).to_bytes(4, "little")
     assert data[4:20] == bytes([0xFE, *[0xFF] * 7, 0b00111101, *[0] * 7])
@@ -78,7 +78,7 @@ def test_a_view_lists_its_segments_as_tantivy_does() -> None:
     }
 
 
-def test_every_file_of_the_index_library_has_a_footer_that_finds_a_flipped_bit(tmp_path: Path) -> None:
+def test_the_footer_of_every_tantivy_file_detects_a_flipped_bit(tmp_path: Path) -> None:
     builder = tantivy.SchemaBuilder()
     builder.add_text_field("c2", stored=False, tokenizer_name="raw")
     index = tantivy.Index(builder.build(), str(tmp_path))

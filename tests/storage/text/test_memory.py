@@ -1,4 +1,4 @@
-"""Builds of text indexes share a budget: no more than it at once, nobody waits for ever, waiting can be ended."""
+"""Checks that text index builds stay within their shared memory budget, never wait forever, and can abort waiting."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def go_on() -> None:
     pass
 
 
-def test_more_than_the_rest_waits_until_another_has_ended() -> None:
+def test_a_reservation_that_does_not_fit_waits_for_another_to_end() -> None:
     budget = Budget(100)
     began = threading.Event()
 
@@ -43,14 +43,14 @@ def test_more_than_the_rest_waits_until_another_has_ended() -> None:
     assert budget.taken == 0
 
 
-def test_who_wants_more_than_there_is_takes_half() -> None:
+def test_a_reservation_is_capped_at_half_the_budget() -> None:
     budget = Budget(100)
     with budget.take(1_000, go_on), budget.take(1_000, go_on):
         assert budget.taken == 100
     assert budget.taken == 0
 
 
-def test_what_failed_gives_back() -> None:
+def test_a_failed_task_releases_its_reservation() -> None:
     budget = Budget(100)
     with pytest.raises(Stopped), budget.take(60, go_on):
         stop()

@@ -1,4 +1,4 @@
-"""Directories for builds: one for each process, whichever others start at the same moment."""
+"""Checks that each process gets its own build directory, even if others start at the same moment."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import pytest
 from cratepy.storage.text import scratch
 
 
-def test_a_directory_that_another_process_removes_before_it_is_locked_is_made_again(
+def test_a_directory_that_another_process_removes_before_it_is_locked_is_created_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lock = fcntl.flock
     removed: list[Path] = []
 
     def late(descriptor: int, operation: int) -> None:
-        """The first time another process looks for what was left just before."""
+        """Simulate another process cleaning up just before the first lock is taken."""
         if not removed:
             removed.extend(tmp_path.iterdir())
             scratch._remove_if_free(removed[0])

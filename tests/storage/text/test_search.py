@@ -1,4 +1,4 @@
-"""Shard.search: which rows, in which order, with which scores; over refreshes, deletes, merges and a reopen."""
+"""Tests the rows, order and scores of Shard.search across refreshes, deletes, merges and reopening."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_the_best_rows_come_first_and_ties_in_scan_order(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("refreshes", [1, 4])
-def test_the_usual_search_gives_what_the_general_one_gives(tmp_path: Path, refreshes: int) -> None:
+def test_the_top_k_fast_path_gives_the_same_results_as_the_general_path(tmp_path: Path, refreshes: int) -> None:
     shard = open_shard(tmp_path / "s", definition=fulltext())
     chance = random.Random(3)
     for part in range(refreshes):
@@ -91,7 +91,7 @@ def test_scores_are_those_of_one_index_over_all_segments(tmp_path: Path) -> None
     assert scores == pytest.approx(bm25(texts, "x"), rel=1e-5)
 
 
-def test_flags_tell_which_queries_a_row_matches(tmp_path: Path) -> None:
+def test_match_columns_show_which_queries_a_row_matches(tmp_path: Path) -> None:
     shard = shard_of(tmp_path, {"a": "x", "b": "x y", "c": "z", "d": None})
     shard.write(delete("c"))
     shard.refresh()
@@ -115,7 +115,7 @@ def test_without_a_scored_query_every_row_scores_one(tmp_path: Path) -> None:
     assert found(shard, PrefixQuery(source="c3", prefix="x")) == ["a", "b"]
 
 
-def test_blocks_that_cannot_match_are_left_out(tmp_path: Path) -> None:
+def test_blocks_that_cannot_match_are_skipped(tmp_path: Path) -> None:
     shard = shard_of(tmp_path, {"a": "x"})
     shard.write(insert({"b": (100, "x")}))
     shard.refresh()
@@ -128,7 +128,7 @@ def test_a_search_without_columns_still_counts(tmp_path: Path) -> None:
     assert sum(batch.num_rows for batch in batches) == 2
 
 
-def test_documents_come_as_from_a_scan(tmp_path: Path) -> None:
+def test_a_search_returns_the_same_documents_as_a_scan(tmp_path: Path) -> None:
     shard = shard_of(tmp_path, {"a": "x", "b": "y"})
     assert found(shard, match("y"), sources=("_doc", "_raw", "_uid")) == scanned(shard, ("_doc", "_raw", "_uid"))[1:]
 
@@ -157,7 +157,7 @@ def test_documents_come_as_from_a_scan(tmp_path: Path) -> None:
         (match("brown the", kind="cross_fields"), "abc"),
     ],
 )
-def test_kinds_and_options_of_match(tmp_path: Path, query: MatchQuery, ids: str) -> None:
+def test_match_types_and_options_find_the_expected_rows(tmp_path: Path, query: MatchQuery, ids: str) -> None:
     texts = {"a": "the brown fox", "b": "fox brown", "c": "The Brown", "d": "fox", "e": None, "f": "cat"}
     shard = shard_of(tmp_path, dict(texts))
     assert "".join(found(shard, query)) == ids
@@ -177,14 +177,14 @@ def test_kinds_and_options_of_match(tmp_path: Path, query: MatchQuery, ids: str)
         (MatchQuery(sources=(IndexedSource("c2", float("nan")),), text="x"), "a boost must be a number from 0 to 1e\\+09, not nan"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_asked_is_refused(tmp_path: Path, query: MatchQuery, message: str) -> None:
+def test_invalid_queries_are_refused(tmp_path: Path, query: MatchQuery, message: str) -> None:
     shard = shard_of(tmp_path, {"a": "x"})
     with pytest.raises(BadRequest, match=message):
         found(shard, query)
     assert found(shard, match("x")) == ["a"]
 
 
-def test_an_unknown_index_is_stale_routing(tmp_path: Path) -> None:
+def test_an_unknown_index_raises_stale_routing(tmp_path: Path) -> None:
     shard = shard_of(tmp_path, {"a": "x"})
     with pytest.raises(StaleRouting):
         found(shard, match("x", source="c9"))
@@ -192,7 +192,7 @@ def test_an_unknown_index_is_stale_routing(tmp_path: Path) -> None:
         found(shard, TermsQuery(source="c1", values=("x",)))
 
 
-def test_several_fields_are_matched_by_the_best_the_sum_or_across(tmp_path: Path) -> None:
+def test_scores_over_several_fields_follow_the_match_type_and_its_options(tmp_path: Path) -> None:
     index = IndexDefinition(oid=3, name="w", columns=("t",), analyzer="whitespace")
     shard = shard_of(tmp_path, {"a": "Red", "b": "red Red", "c": "blue"}, indexes=[index])
     both = (IndexedSource("c2"), IndexedSource("c3", 3.0))
@@ -211,7 +211,7 @@ def test_several_fields_are_matched_by_the_best_the_sum_or_across(tmp_path: Path
     assert scores("best_fields", ("boost", "2"))["a"] == pytest.approx(2 * standard["a"], rel=1e-5)
 
 
-def test_words_may_be_in_different_fields_across(tmp_path: Path) -> None:
+def test_cross_fields_matches_words_in_different_fields(tmp_path: Path) -> None:
     columns = (("f", TEXT), ("l", TEXT))
     definition = fulltext()
     base = definition.columns[1]
@@ -228,7 +228,7 @@ def test_words_may_be_in_different_fields_across(tmp_path: Path) -> None:
     assert len(columns) == 2
 
 
-def test_a_named_index_covers_columns_arrays_and_parts_of_objects(tmp_path: Path) -> None:
+def test_a_named_index_covers_columns_arrays_and_subcolumns(tmp_path: Path) -> None:
     definition = fulltext()
     n, t = definition.columns
     definition = msgspec.structs.replace(
@@ -287,7 +287,7 @@ def test_custom_analyzers_index_and_search_alike(tmp_path: Path) -> None:
         "_",
     ],
 )
-def test_no_text_is_too_strange(tmp_path: Path, text: str) -> None:
+def test_unusual_texts_can_be_indexed_and_searched(tmp_path: Path, text: str) -> None:
     plain = IndexDefinition(oid=3, name="p", columns=("t",), method="plain")
     shard = shard_of(tmp_path, {"a": text, "b": "other"}, indexes=[plain])
     short = " ".join(words(text)[:50])
@@ -331,7 +331,7 @@ def test_a_column_indexed_later_leaves_old_rows_unmatched(tmp_path: Path) -> Non
     assert found(shard, match("x")) == ["c"]
 
 
-def test_fields_keep_their_numbers_when_columns_come_and_go(tmp_path: Path) -> None:
+def test_fields_keep_their_numbers_when_columns_are_added_and_dropped(tmp_path: Path) -> None:
     shard = shard_of(tmp_path, {"a": "x"})
     n, t = shard.definition.columns
     later = msgspec.structs.replace(t, oid=3, name="u")
@@ -347,8 +347,8 @@ def test_fields_keep_their_numbers_when_columns_come_and_go(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_shard_finds_what_reading_every_row_finds(tmp_path: Path, seed: int) -> None:
-    """Random inserts, updates, deletes, refreshes, merges and reopens against a dumb twin."""
+def test_a_search_finds_the_same_rows_as_a_brute_force_scan(tmp_path: Path, seed: int) -> None:
+    """Compares random inserts, updates, deletes, refreshes, merges and reopens with a simple model."""
     chance = random.Random(seed)
     vocabulary = ["x", "y", "z", "won't", "3.14", "é", "漢", "a.b", "X-y", "_u"]
     truth: dict[str, str | None] = {}
@@ -409,7 +409,7 @@ def _compare(shard: Shard, rows: dict[str, str | None], one: str, two: str) -> N
     assert dict(flags) == {row_id: bool(tokens & other) for row_id, tokens in split.items()}
 
 
-def test_texts_too_long_for_a_term_are_found_by_their_beginning(tmp_path: Path) -> None:
+def test_texts_too_long_for_a_term_are_found_by_their_prefix(tmp_path: Path) -> None:
     long = "ab " + "x" * 70_000
     plain = IndexDefinition(oid=3, name="p", columns=("t",), method="plain")
     shard = shard_of(tmp_path, {"a": long, "b": long + "y", "c": "ab", "d": "b"}, indexes=[plain])
@@ -434,7 +434,7 @@ def test_matches_are_the_rows_of_a_search(tmp_path, monkeypatch, hits_min, are_d
     for word in "abz":
         matches = shard.matches(SearchRequest(queries=(match(word),), required=1, sources=()))
         wanted = found(shard, match(word))
-        # What is written after the search is not among its rows.
+        # Rows written after the search are not among its matches.
         shard.write(insert({f"later {word}": (0, "a b")}))
         shard.refresh()
         blocks = shard.blocks_of(matches, ())

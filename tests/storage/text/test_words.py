@@ -1,4 +1,4 @@
-"""Columns split at once are split as text by text."""
+"""Checks that tokenizing a whole column equals tokenizing each text separately."""
 
 from __future__ import annotations
 
@@ -26,5 +26,5 @@ def test_the_words_of_a_column_are_those_of_its_texts(texts: list[str | None], s
     ]
 
 
-def test_marks_do_not_join_the_words_of_neighbouring_rows() -> None:
+def test_punctuation_does_not_join_the_words_of_adjacent_rows() -> None:
     assert separated_column(pa.array(["a.", "b", ".c", None, "1,", "2"])) == ["a ", "b", " c", None, "1 ", "2"]

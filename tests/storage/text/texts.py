@@ -1,4 +1,4 @@
-"""Tables with full-text indexes, searches, and a dumb matcher that reads every row."""
+"""Provides full-text tables, search helpers and a brute-force BM25 reference for the tests."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def fulltext(
     analyzers: Sequence[AnalyzerDefinition] = (),
     version: int = 1,
 ) -> TableDefinition:
-    """The table of the other tests, ``t`` (c2) with a full-text index."""
+    """Return the standard test table with a full-text index on ``t`` (c2)."""
     definition = table()
     n, t = definition.columns
     return msgspec.structs.replace(
@@ -41,7 +41,10 @@ def match(text: str, *options: tuple[str, str], kind: str = "best_fields", sourc
 
 
 def found(shard: Shard, *queries: TextQuery, sources: Sequence[str] = ("_id",), **request: Any) -> list[Any]:
-    """Rows of a search, in its order; bare values if one source is asked for. The best rows are asked for in both ways."""
+    """Return the rows of a search in order, as bare values if there is one source.
+
+    With a limit, also check the top-k path.
+    """
     request.setdefault("required", len(queries))
     wanted = SearchRequest(queries=queries, sources=tuple(sources), **request)
     rows = [tuple(row.values()) for batch in shard.search(wanted) for row in batch.to_pylist()]
@@ -55,7 +58,7 @@ def words(text: str | None) -> list[str]:
 
 
 def bm25(texts: dict[str, str | None], word: str) -> dict[str, float]:
-    """Lucene's and tantivy's formula over all rows, lengths exact: k1 1.2, b 0.75."""
+    """Return each matching row's BM25 score by Lucene's and tantivy's formula (k1 1.2, b 0.75), with exact lengths."""
     split = {row_id: words(text) for row_id, text in texts.items()}
     count = len(split)
     average = sum(len(tokens) for tokens in split.values()) / count
