@@ -1,4 +1,7 @@
-"""43 queries of the kinds that ClickBench has, over generated hits. The texts are our own: every order is total, so that answers can be compared."""
+"""Times 43 queries of the kinds in ClickBench over generated hits.
+
+The SQL is our own: every ordering is total, so results can be compared.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ _USERS, _SCREENS = "count(DISTINCT userid)", "sum(isrefresh) AS s, avg(resolutio
 
 
 def _top(keys: str, where: str = "true", by: str = "count(*)", more: str = "") -> str:
-    """The ten largest groups; keys are separated by semicolons."""
+    """Return a query for the ten largest groups. ``keys`` are separated by semicolons."""
     parts = keys.split("; ")
     shown, names = (
         ", ".join(f"{key} AS k{n}" for n, key in enumerate(parts)),

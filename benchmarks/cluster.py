@@ -1,12 +1,14 @@
-"""The cluster under its master: failover, changes of the state, starts. Real processes on loopback, default settings.
+"""Benchmarks failover, cluster state changes and start-up, with real processes on loopback and default settings.
 
     python -m benchmarks.cluster [failover leaving silent changes starts simulated idle sizes]
 
-Figures of CrateDB 6.4.3 were measured on a machine like this one (three nodes, 1 GiB heap each); it is not started here, so
-those are fixed. ROUNDS is the number of kills (default 20) and of cuts (half of it); SHARDS are the shards that there are
-when changes are timed (default ``10,1000``; the last of them are restarted). ``sizes``, which runs only when it is named, times
-changes in clusters of NODES real processes (default ``3,9,30``; 30 take 3 GB of memory) and among 10,000 shards. A line whose figure misses its aim says so; the
-last line sums up, and misses count as failed. On a busy machine everything is slower: look at the load beside the sum.
+The figures for CrateDB 6.4.3 are constants, measured on a similar machine (three nodes, 1 GiB heap each). ROUNDS is the
+number of kills (default 20), and half of it the number of pauses. SHARDS lists the shard counts at which changes are
+timed (default ``10,1000``); the cluster is restarted with the last. ``sizes`` runs only when it is named. It times
+changes in clusters of NODES processes (default ``3,9,30``; 30 need 3 GB of memory) and with 10,000 shards.
+
+A figure that misses its target is marked and counts as failed in the summary line. Everything is slower on a busy
+machine, so check the load that the summary shows.
 """
 
 from __future__ import annotations
@@ -45,7 +47,9 @@ _verdicts: list[bool] = []
 
 
 def _print(what: str, figure: str, aim: str, peer: str, *, is_met: bool | None = None) -> None:
-    """One line; ``is_met``: whether the figure reaches the aim, None if there is no aim."""
+    """Print one result line. ``is_met`` says whether the figure reaches its target, and is None if
+    there is no target.
+    """
     verdict = "" if is_met is None else "   passed" if is_met else "   MISSED"
     if is_met is not None:
         _verdicts.append(is_met)
@@ -53,7 +57,7 @@ def _print(what: str, figure: str, aim: str, peer: str, *, is_met: bool | None =
 
 
 def _acknowledged(nodes: Sequence[Node], statement: str, *, timeout_s: float = 30) -> float:
-    """Seconds until one of the nodes acknowledges the statement."""
+    """Retry the statement on the nodes until one acknowledges it, and return the seconds that took."""
     started = time.monotonic()
     while time.monotonic() - started < timeout_s:
         for node in nodes:
@@ -67,7 +71,9 @@ def _acknowledged(nodes: Sequence[Node], statement: str, *, timeout_s: float = 3
 
 
 def failover() -> None:
-    """kill -9 of the master under clients that read and write: time to the next acknowledged DDL, and what failed."""
+    """Kill the master under read and write load, and report the time to the next acknowledged DDL and any failed
+    statements.
+    """
     times = []
     with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
         traffic = Traffic(cluster)
@@ -89,7 +95,7 @@ def failover() -> None:
 
 
 def leaving() -> None:
-    """Nodes, master or not, are stopped or killed and come back, under clients that read and write: what failed."""
+    """Stop or kill each node in turn and restart it under read and write load, and report the failed statements."""
     with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
         traffic = Traffic(cluster)
         with traffic:
@@ -107,7 +113,7 @@ def leaving() -> None:
 
 
 def silent() -> None:
-    """The master stops answering (SIGSTOP, as dropped packets are: no connection breaks)."""
+    """Time the failover from a master paused with SIGSTOP. As with dropped packets, no connection breaks."""
     times = []
     with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
         for number in range(max(1, ROUNDS // 2)):
@@ -141,7 +147,7 @@ def _has_primaries(node: Node) -> bool:
 
 
 def changes() -> None:
-    """CREATE TABLE, ADD COLUMN, a dynamic column and DROP while there are 10 and 1,000 shards; then all nodes at once."""
+    """Time CREATE TABLE, ADD COLUMN, a dynamic column and DROP TABLE at each shard count, then a full restart."""
     with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
         node = cluster.nodes[0]
         node.sql("SET GLOBAL PERSISTENT cluster.max_shards_per_node = 100000")
@@ -174,7 +180,7 @@ def changes() -> None:
         while not all(node.is_ready() for node in cluster.nodes):
             time.sleep(0.02)
         ready_s = time.monotonic() - started
-        # Not sys.shards: whoever asks all nodes for all shards fifty times a second measures that.
+        # Avoid sys.shards: polling all nodes for all shards fifty times a second would dominate the measurement.
         while not all(_has_primaries(node) for node in cluster.nodes):
             time.sleep(0.02)
         took_s = time.monotonic() - started
@@ -183,9 +189,10 @@ def changes() -> None:
 
 
 def sizes() -> None:
-    """What a change takes with more nodes and more shards than most have: all processes on this machine, its cores and its disk.
+    """Time state changes with unusually many nodes and shards. All processes share this machine's cores and disk.
 
-    The aim of 10,000 shards is against 10: a change may cost what copying a dictionary of so many tables costs, and no more.
+    The target at 10,000 shards is relative to 10 shards: the only extra cost allowed is that of copying the dictionary
+    of tables.
     """
     for nodes in NODES:
         _sized(nodes, (10,))
@@ -211,7 +218,10 @@ def _sized(nodes: int, sizes: Sequence[int]) -> None:
 
 
 def _sized_changes(cluster: Cluster, master: Node, shards: int, first: dict[str, float]) -> None:
-    """Thirty CREATE TABLE, ADD COLUMN and DROP TABLE each; ``first``: what they took with the fewest shards."""
+    """Time thirty each of CREATE TABLE, ADD COLUMN and DROP TABLE.
+
+    ``first`` holds their times at the lowest shard count.
+    """
     tag = f"s{shards}"
     master.sql(_TABLE.format(f"{tag}_grows", 1))
     _timed(master, [_TABLE.format("warm", 4), "DROP TABLE warm"])
@@ -229,19 +239,19 @@ def _sized_changes(cluster: Cluster, master: Node, shards: int, first: dict[str,
         what = f"{what}, {len(cluster.nodes)} nodes, {shards:,} shards"
         aim = "-" if is_met is None else f"{2 * known + 5:.0f} ms"
         _print(what, f"p50 {p50:.1f} ms, max {max(took):.0f}", aim, "-", is_met=is_met)
-    if after > before:  # no new generation was begun meanwhile
+    if after > before:  # the state log did not start a new generation meanwhile
         what = f"bytes of the state log per change, {shards:,} shards"
         _print(what, f"{(after - before) / 120:.0f} B", "4 KiB", "-", is_met=(after - before) / 120 <= 4096)
 
 
 def _state_bytes(node: Node) -> int:
-    """Where the node's state log ends: zeros that are reserved follow."""
+    """Return the used size of the node's state log, without the reserved zeros."""
     logs = sorted((node.data / "nodes/0/_state").glob("state-*"), key=lambda log: int(log.name.partition("-")[2]))
     return len(logs[-1].read_bytes().rstrip(b"\0"))
 
 
 def _state_load(cluster: Cluster, shards: int) -> None:
-    """How long a stopped node takes to read its state, and to be back with its shards open."""
+    """Time how long a stopped node takes to read its state, and to restart with its shards open."""
     node = next(node for node in cluster.nodes if node is not cluster.master())
     node.stop()
     directory = node.data / "nodes/0/_state"
@@ -265,7 +275,7 @@ def _state_load(cluster: Cluster, shards: int) -> None:
 
 
 def starts() -> None:
-    """Three empty nodes at once, then one more."""
+    """Time the concurrent start of three empty nodes, and then the join of a fourth."""
     with tempfile.TemporaryDirectory() as directory:
         started = time.monotonic()
         with Cluster(Path(directory), 3) as cluster:
@@ -290,7 +300,7 @@ def starts() -> None:
 
 
 def idle() -> None:
-    """Memory and processor of nodes that nobody asks."""
+    """Measure the memory and CPU use of idle nodes."""
     with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
         processes = [psutil.Process(node.process.pid) for node in cluster.nodes if node.process is not None]
         time.sleep(3)
@@ -305,15 +315,16 @@ def idle() -> None:
 
 
 def simulated() -> None:
-    """CREATE TABLE in the core alone: simulated time, network and disks, real CPU; and what one change sends.
+    """Measure the CPU time and diff size of CREATE TABLE in the coordinator alone, with simulated time, network and
+    disks.
 
-    The CPU of a change is the difference of the CPU with it and of the same time without: heartbeats are not its.
+    The CPU time of an equally long idle period is subtracted, so that heartbeats do not count.
     """
     costs: dict[tuple[int, int], float] = {}
     for nodes in (3, 9, 30):
         for shards in (10, 1_000, 10_000):
             cluster = SimulatedCluster(seed=1, nodes=nodes, settings=CoordinationSettings()).formed()
-            cluster.network.straggler_chance = 0.0  # Otherwise this measures how long a node is waited for.
+            cluster.network.straggler_chance = 0.0  # Otherwise this would measure the wait for slow nodes.
             leader = cluster.leaders[0]
             cluster.command(leader, SetClusterSettings(settings={"cluster.max_shards_per_node": 100_000}))
             for number in range(shards // 4):
@@ -334,7 +345,7 @@ def simulated() -> None:
                 cpu_s += cpu - (time.process_time() - quiet)
             costs[nodes, shards] = cpu_ms = cpu_s / len(latencies) / nodes * 1000
             what = f"CREATE TABLE, {nodes} simulated nodes, {shards:,} shards"
-            # A thousand times the shards may cost what copying a dictionary of so many tables costs, and no more.
+            # With a thousand times the shards, the only extra cost allowed is that of copying the dictionary of tables.
             is_met = None if shards == 10 else cpu_ms < costs[nodes, 10] + 2 and size < 4096
             figure = f"p50 {statistics.median(latencies):.0f} ms, {cpu_ms:.2f} ms CPU, {size} B"
             _print(what, figure, "-" if is_met is None else "+ 2 ms CPU, 4 KiB", "-", is_met=is_met)
@@ -355,12 +366,12 @@ PARTS: dict[str, Callable[[], None]] = {
     "idle": idle,
     "sizes": sizes,
 }
-#: What runs only when it is named.
+#: The benchmarks that run only when they are named.
 _LONG = ("sizes",)
 
 
 def main(names: Sequence[str]) -> int:
-    """Run the parts named, or all."""
+    """Run the named benchmarks, or all default ones, and return the exit status."""
     unknown = [name for name in names if name not in PARTS]
     if unknown:
         print(f"parts: {', '.join(PARTS)}")
@@ -369,7 +380,7 @@ def main(names: Sequence[str]) -> int:
     for name in names or [name for name in PARTS if name not in _LONG]:
         try:
             PARTS[name]()
-        except Exception as error:  # one part's failure is told, the others still run
+        except Exception as error:  # report the failure and run the others
             broken += 1
             print(f"{name} failed: {error}", flush=True)
     failed = _verdicts.count(False) + broken

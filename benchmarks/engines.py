@@ -1,4 +1,4 @@
-"""Engines beside ours over the same Parquet files, and the timing of a set of queries on all of them."""
+"""Loads the same Parquet files into other engines, and times a set of queries on them and on cratepy."""
 
 from __future__ import annotations
 
@@ -67,7 +67,10 @@ def polars(files: Mapping[str, Path]) -> Engine:
 def measured(
     ours: Engine, peers: list[Any], files: Mapping[str, Path], queries: Mapping[str, str]
 ) -> dict[str, dict[str, float]]:
-    """Milliseconds by engine and query, hot. Ours has to answer as the first peer does; another peer that does not is left out of that query."""
+    """Return the warm run time in milliseconds, by engine and query.
+
+    cratepy must return the same result as the first peer. Any other peer that differs is left out for that query.
+    """
     sys.path.append(str(PEERS))
     print(", ".join(f"{name}: {pa.parquet.read_metadata(file).num_rows:,} rows" for name, file in files.items()))
     print(", ".join(f"{peer.__name__} {version(peer.__name__)}" for peer in peers))
@@ -90,7 +93,7 @@ def measured(
 
 
 def totals(name: str, times: Mapping[str, Mapping[str, float]], *, aim: float, worst_aim: float) -> list[Claim]:
-    """Against each peer, over the queries that it has answered."""
+    """Return claims that compare cratepy with each peer over the queries that the peer answered."""
     ours, claims = times["cratepy"], []
     for peer, theirs in times.items():
         if theirs is not ours:
@@ -116,7 +119,7 @@ def milliseconds(engine: Engine, sql: str, runs: int = RUNS) -> float:
 def _agrees(engine: Engine, sql: str, wanted: list[Any]) -> bool:
     try:
         return difference(engine(sql), wanted, is_ordered=False) is None
-    except Exception:  # Each has its own errors for SQL that it does not know.
+    except Exception:  # Each engine has its own error types for unsupported SQL.
         return False
 
 

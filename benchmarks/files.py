@@ -1,4 +1,6 @@
-"""Queries of files beside DuckDB's, their growth, and functions of one's own beside built-in ones."""
+"""Compares queries over files with DuckDB, measures how they scale, and compares user-defined functions with built-in
+ones.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""``python -m benchmarks.profiles [load …]``: where a node's threads spend their time under the loads of the benchmarks.
+"""``python -m benchmarks.profiles [load …]`` shows where a node's threads spend their time under the benchmark loads.
 
-Samples by py-spy (``pip install py-spy``; it has to be allowed to look into another process). A line is a module with its share of
-the time in which a thread held the interpreter's lock; with ``--functions`` a function with all that it calls.
+It samples with py-spy (``pip install py-spy``), which needs permission to inspect another process. Each line shows a
+module and its share of the time during which a thread held the GIL. With ``--functions`` it shows a function, including
+its callees.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ def main() -> None:
 
 
 def _samples(server: Server, load: Callable[[Server], Turn]) -> list[str]:
-    """Lines of ``outermost;…;innermost count``."""
+    """Profile the server under the load, and return the samples as ``outermost;…;innermost count`` lines."""
     load(server)
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "samples"

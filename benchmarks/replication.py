@@ -1,7 +1,7 @@
-"""What replicas cost and what they give: three processes on this machine, its cores and its disk.
+"""Measures the costs and benefits of replicas, with three processes that share this machine's cores and disk.
 
-Writes with one and two replicas are compared with the same writes without any, in the same run. The other figures have a time or a rate
-as their peer that they are to reach.
+Writes with one and two replicas are compared with the same writes without replicas, in the same run. The other figures
+are compared with a target time or rate.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def _cluster(size: int = 3) -> Iterator[Cluster]:
 
 
 def _wait(is_true: Callable[[], bool], timeout_s: float = 120) -> float:
-    """Seconds until it is true."""
+    """Poll until the condition holds, and return the seconds that took."""
     started = time.monotonic()
     for _ in polls(timeout_s, interval_s=0.02):
         if is_true():
@@ -94,7 +94,7 @@ def _writes() -> list[Claim]:
 
 
 def _searches() -> list[Claim]:
-    """All through one node, which reads more of them by itself the more copies it has."""
+    """Measure query throughput through one node, which reads more shards locally the more replicas there are."""
     claims = []
     peers: dict[str, float] = {}
     with _cluster() as cluster:
@@ -107,7 +107,7 @@ def _searches() -> list[Claim]:
                 node.sql("INSERT INTO found SELECT g, g % 1000 FROM generate_series(1, ?) g", [size])
                 node.sql("REFRESH TABLE found")
                 _wait(lambda: _is_green(node))
-                time.sleep(2)  # Nodes tell each other the sizes of their tables once a second.
+                time.sleep(2)  # Nodes exchange their table sizes once a second.
                 name = f"searches of {size:,} rows, 8 connections"
                 found = pgbench(node.psql_port, SEARCH, user="crate", database="doc", clients=8).per_second
                 if replicas:
@@ -119,7 +119,7 @@ def _searches() -> list[Claim]:
 
 
 class _Clients:
-    """One writes a row again and again, one reads it by key and by search; both through a node that lives on."""
+    """One client that keeps updating a row and one that reads it by key and by scan, both through a surviving node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -158,14 +158,14 @@ class _Clients:
                 self.failed_reads.append(str(error))
 
     def gap_s(self, since: float) -> float:
-        """The longest time without an acknowledged write that ended after this moment."""
+        """Return the longest gap between acknowledged writes that ended after ``since``."""
         times = [at for at in self.successes if at >= since]
         before = max(at for at in self.successes if at < since)
         return max(b - a for a, b in zip([before, *times], times, strict=False))
 
 
 def _gaps() -> list[Claim]:
-    """The primary's node is killed, or falls silent, while its row is written and read."""
+    """Measure the interruption of writes and reads when the primary's node is killed or paused."""
     gaps: dict[str, list[float]] = {"kill -9": [], "silence": []}
     searches: dict[str, list[float]] = {kind: [] for kind in gaps}
     failed = 0
@@ -202,7 +202,7 @@ def _gaps() -> list[Claim]:
 
 
 def _recovery() -> list[Claim]:
-    """A replica of a large shard is made from its files; beside it the same files are copied on the same disk, and synced."""
+    """Compare the file-based recovery of a large replica with copying and fsyncing the same files on the same disk."""
     with _cluster(2) as cluster:
         node = cluster.nodes[0]
         node.sql("SET GLOBAL indices.recovery.max_bytes_per_sec = 0")
@@ -222,7 +222,7 @@ def _recovery() -> list[Claim]:
 
 
 def _copied(source: Path, target: Path) -> float:
-    """Seconds that a plain copy takes until the disk has it."""
+    """Copy and fsync a directory's files, and return the seconds that took."""
     started = time.monotonic()
     for file in sorted(source.rglob("*")):
         if file.is_file():
@@ -236,7 +236,9 @@ def _copied(source: Path, target: Path) -> float:
 
 
 def _balance() -> list[Claim]:
-    """A node joins a cluster with a thousand shards; then its memory and processor at rest."""
+    """Time the rebalancing after a node joins a cluster with a thousand shards, then measure its idle memory and CPU
+    use.
+    """
     with _cluster() as cluster:
         first, _, last = cluster.nodes
         last.stop()
@@ -265,7 +267,7 @@ def _balance() -> list[Claim]:
 
 
 def _allocation() -> Claim:
-    """The state after a table was made among 10,000 shards on 50 nodes."""
+    """Time the allocation of a new table in a cluster state with 10,000 shards on 50 nodes."""
     nodes = {
         f"n{i:02}": NodeInfo(
             id=f"n{i:02}", name=f"n{i:02}", ephemeral_id="1", host=f"h{i}", transport_port=1, http_port=1, psql_port=1

@@ -54,7 +54,9 @@ def _compare(name: str, servers: tuple[Server, Server], table: str, script: str,
 
 
 def _turn(server: Server, *, table: str, script: str, clients: int) -> Turn:
-    """A turn in which every statement changed one row: inserts count as a row, changes as 1 in the sum."""
+    """Run one pgbench round and check that every statement changed one row: an insert adds a row, an update adds 1 to
+    the sum.
+    """
     done = "SELECT count(*)" if table == "bench_rows" else "SELECT sum(value)"
     before = _number(server, f"{done} FROM {table}")
     turn = pgbench_turn(server, script, clients=clients)

@@ -1,10 +1,10 @@
-"""What the benchmarks of storage share: figures and their goals, the store they run on, the rows they write.
+"""Provides what the storage benchmarks share: figures and goals, the shard store, and the generated rows.
 
-In: the number of rows of a claim (``BENCH_ROWS``). Out: a :class:`Figure` per claim: ours, a peer's in the same run, and
-the goal. A figure that misses its goal has failed, and so has a claim whose answer is wrong or that cannot run.
+``BENCH_ROWS`` sets the number of rows. Each claim yields a :class:`Figure` with our result, a peer's from the same run,
+and the goal. A claim fails if it misses its goal, gives a wrong answer or cannot run.
 
-Time is what passes on the clock without what the thread waited for a core that others had (``run_delay`` of Linux's
-schedstat): disks and locks count, neighbours do not. The peers are measured with the same clock.
+Times are wall-clock time minus the time that the thread waited for a core (``run_delay`` in Linux's schedstat). So
+disks and locks count, but other processes do not. Peers are measured the same way.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
-#: Rows of the big tables: ten million for the goals as they are stated, a million for a short run.
+#: The rows in the big tables: ten million for the stated goals, a million for a short run.
 ROWS: Final = int(os.environ.get("BENCH_ROWS", "10000000"))
 BATCH_ROWS: Final = 10_000
 _SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
-#: Eight columns without text, as of a table of measurements, and two more for scans of ten.
+#: Eight non-text columns, as in a table of measurements, and two more for ten-column scans.
 EVENT_COLUMNS: Final[tuple[DataType, ...]] = (
     BIGINT,
     TIMESTAMPTZ,
@@ -52,7 +52,7 @@ EVENT_COLUMNS: Final[tuple[DataType, ...]] = (
 
 
 class WrongAnswer(Exception):
-    """What was read is not what was written."""
+    """Raised when the data read differs from the data written."""
 
 
 def check(holds: bool, what: str) -> None:
@@ -62,7 +62,9 @@ def check(holds: bool, what: str) -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class Figure:
-    """One measured number. ``goal`` bounds it (or its ratio to the peer's) from below, or above with ``is_upper_bound``."""
+    """One measurement. ``goal`` is a lower bound on it (or on its ratio to the peer's), or an upper bound with
+    ``is_upper_bound``.
+    """
 
     name: str
     ours: float
@@ -79,7 +81,7 @@ class Figure:
 
     @property
     def brief(self) -> str:
-        """For a line with all of them."""
+        """A short form of the figure for the summary line."""
         value = (
             f"{self.ratio:.2f} ×" if self.is_ratio and self.ratio is not None else f"{_number(self.ours)} {self.unit}"
         )
@@ -121,14 +123,14 @@ class Bench:
         return self.store.open_shard(definition, 0, "a", primary_term=1, create=create)
 
     def big(self) -> Shard:
-        """``ROWS`` events, merged as a node merges them and flushed; the id of row i is ``str(i)``."""
+        """Return a shard with ``ROWS`` events, merged as on a node and flushed. The id of row i is ``str(i)``."""
         if self._big is None or self._big.is_closed:
             shard = self.open(events("big", columns=10))
             if shard.row_count() == 0:
                 for batch in event_batches(ROWS, columns=10):
                     check(not shard.write(batch).failures, "an insert of a new id was refused")
                 shard.refresh()
-                # What the node's maintenance does beside the writes.
+                # A node's background maintenance would run these merges.
                 while shard.merge():
                     pass
                 shard.flush()
@@ -149,7 +151,10 @@ def bench() -> Iterator[Bench]:
 
 @contextlib.contextmanager
 def one_core() -> Iterator[None]:
-    """Every thread that starts meanwhile, and this one, share the idlest core; so do the peers that run here."""
+    """Pin this thread, and every thread started meanwhile, to the idlest core.
+
+    This also applies to in-process peers.
+    """
     before, threads = os.sched_getaffinity(0), pa.cpu_count()
     busy = psutil.cpu_percent(interval=0.3, percpu=True)
     os.sched_setaffinity(0, {min(before, key=lambda core: busy[core])})
@@ -171,7 +176,7 @@ def events(uuid: str, *, columns: int = 8) -> TableDefinition:
 
 
 def event_rows(first: int, count: int, *, columns: int = 8) -> pa.RecordBatch:
-    """Columns at rest; ``c1`` is the row's number, ``c2`` its time."""
+    """Generate event rows in their storage representation. ``c1`` is the row's number and ``c2`` its time."""
     random = np.random.default_rng(first)
     numbers: np.ndarray = np.arange(first, first + count, dtype=np.int64)
     made = [
@@ -201,7 +206,7 @@ def event_batches(rows: int, *, columns: int = 8, batch_rows: int = BATCH_ROWS) 
 
 
 class Stopwatch:
-    """Starts when it is made. For work on the calling thread; see the module."""
+    """Times work on the calling thread from its creation, excluding the time spent waiting for a core."""
 
     def __init__(self) -> None:
         self._delay = _run_delay()
@@ -213,7 +218,7 @@ class Stopwatch:
 
 
 def _run_delay() -> float:
-    """Seconds that this thread was ready to run and had no core."""
+    """Return the total seconds that this thread has been runnable but waiting for a core."""
     try:
         return int(_SCHEDSTAT.read_bytes().split()[1]) / 1e9
     except OSError:
@@ -221,7 +226,10 @@ def _run_delay() -> float:
 
 
 def seconds(call: Callable[[], Any], *, times: int = 5) -> float:
-    """The median run; the first one, which warms up, does not count if there are more."""
+    """Return the median duration of the call in seconds.
+
+    The first run is a warm-up and is ignored if there are more.
+    """
     durations = []
     for _ in range(times):
         watch = Stopwatch()
@@ -233,9 +241,10 @@ def seconds(call: Callable[[], Any], *, times: int = 5) -> float:
 def paired_seconds(
     ours: Callable[[], Any], theirs: Callable[[], Any], *, times: int, together: int = 1
 ) -> tuple[float, float]:
-    """The median run of theirs, and with it the median of what ours takes more; so many runs of each take turns.
+    """Time two calls alternately, ``together`` runs at a time, and return the seconds for ours and for theirs.
 
-    So both have the same neighbours, which change from second to second.
+    Theirs is the median, and ours is that plus the median difference. Alternating exposes both to the same background
+    load, which changes from second to second.
     """
     pairs = []
     for _ in range(times):
@@ -250,7 +259,7 @@ def directory_bytes(path: Path) -> int:
 
 
 def duckdb_file(path: Path, *, threads: int = 1) -> Any:
-    """A DuckDB database in a file, as durable as ours: every commit is synced."""
+    """Open a new file-backed DuckDB database. It is as durable as ours: every commit is synced."""
     import duckdb
 
     path.unlink(missing_ok=True)

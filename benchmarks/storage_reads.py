@@ -1,7 +1,8 @@
-"""Rows out of a shard: by key, and by scan through the engine; against DuckDB and SQLite on the same rows.
+"""Benchmarks reads from a shard, by key and by scan, against DuckDB and SQLite on the same rows.
 
-A get is what ``SELECT … WHERE pk = …`` does below SQL: four values of a row. Scans go the way of a query's fragment: the
-shard's batches as partitions of DataFusion, one thread, against DuckDB's own tables with one thread.
+A get is the storage-level part of ``SELECT … WHERE pk = …`` and reads four values of a row. A scan follows the path of
+a query fragment: the shard's batches go to DataFusion on one thread. It is compared with DuckDB's own tables on one
+thread.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _BATCH_KEYS = 1_000
 
 
 def get(bench: Bench) -> Iterator[Figure]:
-    """One key at a time, and a thousand at once."""
+    """Measure lookups of one key at a time and of a thousand keys per call."""
     shard = bench.big()
     random = np.random.default_rng(3)
     keys = [str(i) for i in random.integers(0, ROWS, _SINGLE_KEYS).tolist()]
@@ -57,13 +58,13 @@ def get(bench: Bench) -> Iterator[Figure]:
 
 
 def _sqlite(bench: Bench, keys: list[str], batches: list[list[str]]) -> tuple[float, float]:
-    """Seconds a key: one by one, and with IN; a table of as many rows with a text primary key."""
+    """Return SQLite's seconds per key, one by one and with IN, on an equally large table with a text primary key."""
     path = bench.directory / "peer.sqlite"
     connection = sqlite3.connect(path)
     connection.execute("PRAGMA journal_mode = OFF")
     connection.execute("PRAGMA synchronous = OFF")
     connection.execute("CREATE TABLE t (id TEXT PRIMARY KEY, c1 INTEGER, c3 INTEGER, c4 REAL) WITHOUT ROWID")
-    # In the order of the key, which is much faster than in ours.
+    # Insert in key order, which is much faster than numeric order.
     connection.execute(
         "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT ?) "
         "SELECT CAST(i AS TEXT), i, i % 1000, i * 0.5 FROM n ORDER BY 1",
@@ -105,14 +106,14 @@ _SCANS = {
 
 
 def scan(bench: Bench) -> Iterator[Figure]:
-    """Columns through the engine, hot."""
+    """Measure warm column scans through the engine."""
     shard = bench.big()
     rows = shard.row_count()
     peer = _duckdb_events(bench)
     with one_core():
         for name, sql in _SCANS.items():
             columns = [f"c{i}" for i in range(1, 11) if f"c{i})" in sql or f"c{i} " in sql or f"c{i}," in sql]
-            # Once without looking: blocks are decoded when they are first read.
+            # Warm up: blocks are decoded on their first read.
             _through_engine(shard, columns, sql)
             ours, theirs = paired_seconds(
                 lambda sql=sql, columns=columns: _through_engine(shard, columns, sql),  # type: ignore[misc]

@@ -1,8 +1,8 @@
-"""Full text: building the index of a shard, and MATCH top-10 in the shard and through SQL, against tantivy alone.
+"""Benchmarks full-text indexing and top-10 MATCH, in a shard and through SQL, against tantivy alone.
 
-Documents of about 75 words from a vocabulary of 200,000 with Zipf frequencies (exponent 1.07), 745 bytes each, as the ones
-CrateDB was measured with: 14 MB/s indexed, 1.2 to 2.3 ms for a top-10 at the client. The raw index is the same library on
-the same texts with one thread, its tokenizer as near to ours as it has; it stores the row's number and nothing else.
+The documents have about 75 words (745 bytes) from a vocabulary of 200,000 with Zipf frequencies (exponent 1.07). On
+such documents CrateDB indexed 14 MB/s and took 1.2 to 2.3 ms for a top-10 at the client. The raw index uses the same
+library and texts on one thread, with its closest tokenizer to ours, and stores only the row number.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _SQL_DOCUMENTS = 40_000
 _VOCABULARY = 200_000
 _WORDS = 75
 _BUILDS = 3
-#: Most frequent word is rank 0.
+#: The most frequent word has rank 0.
 _QUERIES: dict[str, tuple[str, dict[str, Any]]] = {
     "frequent term": ("w3", {}),
     "middle term": ("w300", {}),
@@ -50,7 +50,7 @@ def documents(count: int) -> list[str]:
     bounds: np.ndarray = np.cumsum(weights / weights.sum())
     words = [f"w{rank}" for rank in range(_VOCABULARY)]
     lengths: Any = random.integers(_WORDS - 40, _WORDS + 41, count)
-    # Numbers of frequent words are short, so words are padded to what they are in a real text: six letters and more.
+    # Frequent words have short numbers, so words are padded to a realistic length of six letters or more.
     padded = [word if rank < 400 else f"{word} {'x' * 3}{rank % 977}" for rank, word in enumerate(words)]
     ranks: Any = np.searchsorted(bounds, random.random(int(lengths.sum())))
     texts, first = [], 0
@@ -61,12 +61,12 @@ def documents(count: int) -> list[str]:
 
 
 def text(bench: Bench) -> Iterator[Figure]:
-    """Building the index, then top-10 by score in the shard."""
+    """Measure building the index, then top-10 queries by score in the shard."""
     texts = documents(_DOCUMENTS)
     size = sum(len(text) for text in texts)
     plain, definition = _definition("plain", is_indexed=False), _definition("fulltext", is_indexed=True)
     with one_core(), tempfile.TemporaryDirectory(prefix="bench-tantivy-") as directory:
-        # They take turns; the least CPU is what the work takes without neighbours in the caches.
+        # Alternate the builds. The lowest CPU time is the one least disturbed by other processes in the caches.
         without, ours, raw_seconds = [], [], []
         for number in range(_BUILDS):
             without.append(_insert(bench.open(plain), texts))
@@ -106,7 +106,7 @@ def text(bench: Bench) -> Iterator[Figure]:
             check(len(found) == min(10, expected.count or 0), f"{name}: {len(found)} rows of {expected.count}")
             best = shard.best(request)
             check([row[0] for row in best] == found, f"{name}: best gives {best}, search {found}")
-            # What SQL asks for its ten best rows; ``search`` gives them as a batch.
+            # This is the call that SQL makes for a top-10; ``search`` returns the same rows as a batch.
             mine, theirs = paired_seconds(
                 lambda request=request: shard.best(request),  # type: ignore[misc]
                 lambda raw=raw: searcher.search(raw, limit=10, count=False),  # type: ignore[misc]
@@ -137,7 +137,7 @@ def _definition(uuid: str, *, is_indexed: bool) -> TableDefinition:
 
 
 def _insert(shard: Shard, texts: list[str]) -> float:
-    """Seconds of CPU, of all threads: the library indexes on one of its own."""
+    """Insert the texts and return the CPU seconds of all threads, since the library indexes on its own thread."""
     started = time.process_time()
     for first in range(0, len(texts), BATCH_ROWS):
         some = texts[first : first + BATCH_ROWS]
@@ -180,7 +180,7 @@ def _raw_index(directory: str, texts: list[str]) -> tuple[tantivy.Searcher, floa
 
 
 def sql(bench: Bench) -> Iterator[Figure]:
-    """MATCH top-10 at the client of a single node, one connection, four shards."""
+    """Measure top-10 MATCH at the client, with one node, one connection and four shards."""
     texts = documents(_SQL_DOCUMENTS)
     with cratepy_node() as node:
         node.sql(

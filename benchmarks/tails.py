@@ -1,7 +1,8 @@
-"""The slowest of a hundred small statements, on an idle server and beside a writer of batches, against PostgreSQL.
+"""Measures the p99 latency of small statements against PostgreSQL, on an idle server and with a concurrent batch
+writer.
 
-The time in which the kernel ran something else, though the client or the thread that answers it could have run, is
-subtracted from each statement: on a machine that others use it is most of it. The raw figures are printed beside.
+The time that the client or the serving thread waited for a core is subtracted from each statement, because it dominates
+on a shared machine. The raw figures are printed too.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ BATCHES_PER_SECOND: Final = 20
 BATCH: Final = (
     "INSERT INTO bench_tails (id, name, value) SELECT * FROM unnest($1::bigint[], $2::text[], $3::double precision[])"
 )
-#: Long enough for refreshes and merges, which come with the seconds.
+#: Long enough to include the periodic refreshes and merges.
 LOADED_SECONDS: Final = 3 * TURN_SECONDS
 _STATEMENTS: Final = {
     "SELECT 1": "SELECT 1",
@@ -81,7 +82,7 @@ def _median(tails: Iterator[tuple[float, float]]) -> tuple[float, float]:
 
 
 def _tails(server: Server, new_ids: Iterator[int], seconds: float) -> dict[str, tuple[float, float]]:
-    """Per statement its p99 in µs, and that without the time in which the kernel ran others."""
+    """Return each statement's p99 in µs, both raw and without the time spent waiting for a core."""
     chance = random.Random(0)
     parameters: dict[str, Callable[[], tuple[bytes, ...]]] = {
         "SELECT 1": lambda: (),
@@ -110,13 +111,16 @@ def _tails(server: Server, new_ids: Iterator[int], seconds: float) -> dict[str, 
 
 
 def _answering_thread(server: Server, connection: psycopg.Connection) -> int:
-    """The first thread of a process has its id: our event loop, or the backend of the connection."""
+    """Return the id of the serving thread: our event loop or PostgreSQL's backend.
+
+    A main thread's id is its process id.
+    """
     return server.process.pid if server.is_ours else connection.info.backend_pid
 
 
 @contextmanager
 def _writer(server: Server, *, first_id: int, seconds: float) -> Iterator[None]:
-    """Somebody who writes batches at a steady rate meanwhile: as many to either side."""
+    """Run a process that writes batches at a steady rate meanwhile. Both servers get the same number."""
     spawn = multiprocessing.get_context("spawn")
     started = spawn.Event()
     batches = round(seconds * BATCHES_PER_SECOND)

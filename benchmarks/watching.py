@@ -1,4 +1,6 @@
-"""What watching costs: ``/metrics`` at 1,000 shards, and the console's first paint and size. The peers are fixed bounds."""
+"""Measures the cost of monitoring against fixed limits: ``/metrics`` at 1,000 shards, and the console's first paint and
+size.
+"""
 
 from __future__ import annotations
 

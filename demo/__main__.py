@@ -1,4 +1,7 @@
-"""``python -m demo``: start, load, ask, stay up. ``--check`` compares with DuckDB and ends."""
+"""``python -m demo`` starts a cluster, loads data, runs queries and stays up.
+
+``--check`` compares the results with DuckDB and exits.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +69,7 @@ def _run(directory: Path, files: dict[str, Path], *, is_check: bool) -> int:
 
 
 def load(node: Node, dataset: Dataset, file: Path, *, shards: int, schema: str = "doc", is_quiet: bool = False) -> int:
-    """Create a table and fill it from its file, with a progress bar; returns the rows loaded."""
+    """Create a table and load it from its file, with a progress bar. Return the number of rows loaded."""
     node.sql(dataset.create.format(shards=shards), schema=schema)
     started = time.perf_counter()
     statement = f"COPY {dataset.name} FROM ? WITH (format = '{dataset.format}'{dataset.options}) RETURN SUMMARY"
@@ -113,7 +116,10 @@ def _bar(share: float, width: int = 28) -> str:
 
 
 def _tour(cluster: Cluster, files: dict[str, Path]) -> tuple[int, int]:
-    """Ask every question over both protocols, of the nodes in turn; returns (answers right, answers wrong)."""
+    """Run every query over both protocols, rotating through the nodes.
+
+    Return the numbers of correct and wrong results.
+    """
     oracle = open_oracle(files)
     passed = failed = 0
     for index, stop in enumerate(TOUR):
@@ -136,7 +142,7 @@ def _tour(cluster: Cluster, files: dict[str, Path]) -> tuple[int, int]:
 
 
 def open_oracle(files: dict[str, Path]) -> duckdb.DuckDBPyConnection:
-    """DuckDB over the same files."""
+    """Return a DuckDB connection with the same files loaded as tables."""
     oracle = duckdb.connect()
     oracle.execute("SET TimeZone = 'UTC'")
     readers = {"csv": "read_csv('{}', sample_size = -1)", "json": "read_json('{}')", "parquet": "read_parquet('{}')"}
@@ -146,7 +152,7 @@ def open_oracle(files: dict[str, Path]) -> duckdb.DuckDBPyConnection:
 
 
 def ask_postgres(node: Node, sql: str, *, schema: str = "doc") -> tuple[list[str], list[tuple[Any, ...]], float]:
-    """Column names, rows and milliseconds over the PostgreSQL protocol."""
+    """Run the query over the PostgreSQL protocol, and return its column names, rows and duration in milliseconds."""
     address = f"host=127.0.0.1 port={node.psql_port} user=crate dbname={schema}"
     with psycopg.connect(address, autocommit=True) as connection:
         started = time.perf_counter()
@@ -157,7 +163,7 @@ def ask_postgres(node: Node, sql: str, *, schema: str = "doc") -> tuple[list[str
 
 
 def ask_http(node: Node, sql: str, *, schema: str = "doc") -> tuple[list[str], list[tuple[Any, ...]], float]:
-    """Column names, rows and milliseconds over HTTP."""
+    """Run the query over HTTP, and return its column names, rows and duration in milliseconds."""
     started = time.perf_counter()
     reply = node.sql(sql, schema=schema)
     milliseconds = (time.perf_counter() - started) * 1000

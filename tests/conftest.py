@@ -1,6 +1,6 @@
-"""For every test: certificates, and golden files: text that is compared with a file, and written to it by ``pytest --update-goldens``.
+"""Provides fixtures for all tests: certificates, and golden files, which ``pytest --update-goldens`` rewrites.
 
-A golden is read in review: after an update look at the diff, and commit it only if every change in it is meant.
+After updating golden files, read the diff, and commit it only if every change is intended.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-# The same examples in every run: what fails is what was changed. HYPOTHESIS_PROFILE=default looks for new ones.
+# Use the same examples in every run, so that a failure means a change. HYPOTHESIS_PROFILE=default searches for new
+# ones.
 settings.register_profile("seeded", derandomize=True)
 if "HYPOTHESIS_PROFILE" not in os.environ:
     settings.load_profile("seeded")
@@ -26,7 +27,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def golden(request: pytest.FixtureRequest) -> Callable[[str, str], None]:
-    """``golden(name, text)`` asserts that ``goldens/<name>.txt`` beside the test holds the text."""
+    """Return ``golden(name, text)``, which asserts that ``goldens/<name>.txt`` next to the test contains the text."""
     folder = Path(request.path).parent / "goldens"
     updates = bool(request.config.getoption("--update-goldens"))
 
@@ -43,7 +44,7 @@ def golden(request: pytest.FixtureRequest) -> Callable[[str, str], None]:
 
 @pytest.fixture(scope="session")
 def pki(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An authority, a server's certificate for 127.0.0.1, and one of a client called ann."""
+    """Create a certificate authority, server certificates for 127.0.0.1, and a client certificate for ann."""
     path = tmp_path_factory.mktemp("pki")
 
     def openssl(*arguments: str) -> None:

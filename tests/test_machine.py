@@ -1,6 +1,6 @@
-"""What a container may use is read from its control groups, whichever version they have and however they are mounted.
+"""Tests that a container's limits are read from its control groups, for either version and any mount layout.
 
-Method: copies of the kernel's files in a directory of the test.
+The tests use copies of the kernel's files in a temporary directory.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ def test_without_control_groups_the_machine_is_the_limit(tmp_path: Path) -> None
     ("own", "parent", "expected"),
     [("64", "96", 64), ("max", "96", 96), ("96", "32", 32), ("max", "max", None)],
 )
-def test_the_smallest_limit_of_all_parents_counts(tmp_path: Path, own: str, parent: str, expected: int | None) -> None:
+def test_the_smallest_limit_among_a_group_and_its_parents_applies(
+    tmp_path: Path, own: str, parent: str, expected: int | None
+) -> None:
     def size(text: str) -> str:
         return text if text == "max" else str(int(text) * MIB)
 
@@ -56,11 +58,11 @@ def test_the_smallest_limit_of_all_parents_counts(tmp_path: Path, own: str, pare
     assert machine.processors(root) == 1
 
 
-def test_a_group_that_is_throttled_has_no_more_than_that(tmp_path: Path) -> None:
+def test_memory_high_limits_the_available_memory(tmp_path: Path) -> None:
     root = _write(
         tmp_path,
         {
-            "proc/self/cgroup": "0::/\n",  # a container with a namespace of its own
+            "proc/self/cgroup": "0::/\n",  # a container with its own cgroup namespace
             "proc/self/mountinfo": V2_MOUNT,
             "sys/fs/cgroup/memory.max": str(96 * MIB),
             "sys/fs/cgroup/memory.high": str(80 * MIB),
@@ -69,8 +71,10 @@ def test_a_group_that_is_throttled_has_no_more_than_that(tmp_path: Path) -> None
     assert machine.memory_bytes(root) == 80 * MIB
 
 
-def test_a_container_of_version_1_sees_its_group_as_the_whole_tree(tmp_path: Path) -> None:
-    """The path is the one outside of the container; the mount's root says how much of it the container does not see."""
+def test_a_cgroup_v1_container_sees_its_group_as_the_root(tmp_path: Path) -> None:
+    """The group's path is the one outside the container, and the mount's root is the prefix that the container does not
+    see.
+    """
     options = "rw,nosuid master:11 - cgroup cgroup rw"
     root = _write(
         tmp_path,
@@ -92,7 +96,7 @@ def test_a_container_of_version_1_sees_its_group_as_the_whole_tree(tmp_path: Pat
     assert machine.processors(root) == 1
 
 
-def test_no_limit_of_version_1_is_a_huge_number(tmp_path: Path) -> None:
+def test_the_huge_number_that_cgroup_v1_uses_for_unlimited_is_ignored(tmp_path: Path) -> None:
     root = _write(
         tmp_path,
         {
@@ -104,7 +108,7 @@ def test_no_limit_of_version_1_is_a_huge_number(tmp_path: Path) -> None:
     assert machine.memory_bytes(root) == MACHINE
 
 
-def test_files_that_make_no_sense_limit_nothing(tmp_path: Path) -> None:
+def test_malformed_cgroup_files_impose_no_limit(tmp_path: Path) -> None:
     root = _write(
         tmp_path,
         {

@@ -1,1 +1,10 @@
-"""Cluster state service: coordination, allocation, discovery, the transport between nodes. Pure cores, trio drivers."""
+"""Maintains the cluster state and connects the nodes of a cluster.
+
+Decisions are made by pure functions and state machines; thin drivers run them on trio. Start with `service.py`, which
+wires the components together and is the interface that the rest of a node uses.
+
+- `coordination/` elects a master and publishes cluster states; `driver.py` runs it.
+- `metadata/` applies commands to the cluster state, and `allocation/` assigns shard copies to nodes.
+- `state/` persists the cluster state.
+- `discovery/` finds other nodes, and `transport/` carries requests and streams between them.
+"""

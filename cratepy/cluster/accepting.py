@@ -1,9 +1,10 @@
-"""Accepting connections, whatever becomes of one of them: the same for clients and for nodes.
+"""Accepts connections on a listening socket and survives errors from ``accept``. Client ports and the transport share
+it.
 
-In: a listening socket. Out: connected sockets. Linux tells an error of the *new* connection as an error of ``accept``
-(accept(2), "Error handling": to be treated as EAGAIN), a firewall's refusal is EPERM, and a process without free file
-descriptors hears EMFILE while its clients stay in the queue. None of them is a reason to stop listening, and which errors
-there are depends on the kernel; so after any of them the next attempt is made a little later.
+Linux reports an error of the *new* connection as an error of ``accept`` (accept(2), "Error handling", says to treat it
+like EAGAIN). A firewall rejection is EPERM, and a process without free file descriptors gets EMFILE while its clients
+stay in the backlog. None of these is a reason to stop listening, and the set of errors depends on the kernel, so every
+error is retried after a short back-off.
 """
 
 from __future__ import annotations
@@ -20,16 +21,16 @@ _log = logging.getLogger(__name__)
 
 
 class Acceptor:
-    """One listening socket, which its maker closes."""
+    """Accepts connections on one listening socket. The caller remains responsible for closing that socket."""
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener = listener
         self._pause_s = 0.0
-        #: When an error was logged last, by its number.
+        #: The time at which each errno was last logged.
         self._told_at: dict[int | None, float] = {}
 
     async def accept(self) -> socket.socket:
-        """The next connection, non-blocking."""
+        """Wait for the next connection and return it as a non-blocking socket. Errors are logged and retried."""
         while True:
             try:
                 connection, _ = self._listener.accept()
@@ -39,7 +40,7 @@ class Acceptor:
                 self._tell(error)
                 await trio.sleep(self._pause_s)
                 self._pause_s = min(max(self._pause_s * 2, limits.ACCEPT_RETRY_FIRST_S), limits.ACCEPT_RETRY_MAX_S)
-                # Without a free descriptor accept fails although nobody waits.
+                # Without a free file descriptor, accept fails even if no client is waiting.
                 await trio.lowlevel.wait_readable(self._listener)
             else:
                 self._pause_s = 0.0
@@ -47,13 +48,13 @@ class Acceptor:
                 return connection
 
     def _tell(self, error: OSError) -> None:
-        """Log it, but an error that comes again and again only once in a while."""
+        """Log an accept error, rate-limited per errno."""
         now = trio.current_time()
         told_at = self._told_at.get(error.errno)
         if told_at is None or now - told_at >= limits.ACCEPT_ERROR_TOLD_S:
             self._told_at[error.errno] = now
-            name = errno.errorcode.get(error.errno or 0, "no number")
+            name = errno.errorcode.get(error.errno or 0, "no errno")
             port = self._listener.getsockname()[1]
             _log.warning(
-                "a connection to port %s could not be accepted: %s (%s); listening goes on", port, error.strerror, name
+                "could not accept a connection on port %s: %s (%s); still listening", port, error.strerror, name
             )

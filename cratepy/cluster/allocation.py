@@ -1,12 +1,13 @@
-"""Allocation: which node holds which shard copy. Pure functions from cluster state to cluster state.
+"""Assigns shard copies to nodes, as pure functions from one cluster state to the next.
 
-Every new state ends here: copies of nodes that are gone become unassigned, unassigned copies get a node if one may have
-them. What becomes of a single shard (who is its primary, which replicas it has) is :mod:`cratepy.cluster.copies`'; here
-is which nodes are asked, and that a change of state costs what it changes.
+Every new state passes through here: copies on nodes that have left become unassigned, and unassigned copies get a node
+if one is allowed. The rules for a single shard (which copy is primary, which replicas exist) are in
+:mod:`cratepy.cluster.copies`. This module chooses the candidate nodes and keeps the cost of a state change proportional
+to its size.
 
-Fresh copies go to the data node with the fewest shards of their table, then the fewest shards, then the lowest id:
-a total order, so that every master would decide the same. Which nodes may have them is up to :mod:`cratepy.cluster.deciders`;
-which started copies should be elsewhere, to :mod:`cratepy.cluster.balance`.
+A new copy goes to the data node with the fewest shards of its table, then the fewest shards overall, then the lowest
+id. That is a total order, so every master would decide the same. :mod:`cratepy.cluster.deciders` says which nodes may
+hold a copy, and :mod:`cratepy.cluster.balance` says which started copies should be relocated.
 """
 
 from __future__ import annotations
@@ -47,9 +48,10 @@ def new_tables(
     *,
     terms: Mapping[str, Sequence[int]] = MappingProxyType({}),
 ) -> list[TableState]:
-    """Tables or partitions with fresh primaries on the data nodes; on those that are ``avoided`` only if there are no others.
+    """Return the states of new tables or partitions, with their empty primaries assigned to data nodes.
 
-    ``terms``: by uuid, the primary terms that rows have which the shards begin with; theirs are higher.
+    Nodes in ``avoided`` are used only if there are no others. ``terms`` gives, by table uuid, the primary term of the
+    rows that each shard starts with; the new primaries get a higher term.
     """
     counts = shard_counts(state)
     deciders = Deciders(state, counts)
@@ -60,8 +62,9 @@ def new_tables(
 
 
 def _unassigned(definition: TableDefinition, terms: Sequence[int]) -> TableState:
+    """Return a table state in which every shard has only an unassigned primary."""
     primary = unassigned_copy("table created", is_primary=True)
-    # Rows of a partitioned table are in its partitions.
+    # A partitioned table has no shards of its own; its rows are in its partitions.
     shards = 0 if definition.partitioned_by else definition.shards
     return TableState(
         definition,
@@ -73,7 +76,7 @@ def _unassigned(definition: TableDefinition, terms: Sequence[int]) -> TableState
 
 
 def shard_counts(state: ClusterState) -> Counter[str]:
-    """Shard copies per data node; nodes without any are there with 0."""
+    """Return the number of shard copies on each data node, including nodes that have none."""
     counts = Counter[str]()
     for node in state.nodes.values():
         if node.is_data:
@@ -83,11 +86,13 @@ def shard_counts(state: ClusterState) -> Counter[str]:
     return counts
 
 
-#: The tables counted last, and the counts: the next ones differ in few tables, and only those are looked into.
+#: The tables that were last counted, with their counts. The next state differs in few tables, and only those are
+#: recounted.
 _COUNTED: Final[list[tuple[dict[str, TableState], dict[str, int]]]] = []
 
 
 def _copies_on_nodes(tables: dict[str, TableState]) -> dict[str, int]:
+    """Return the number of shard copies per node, computed incrementally from the previous call's result."""
     known, counts = _COUNTED[0] if _COUNTED else ({}, {})
     if known is tables:
         return counts
@@ -106,13 +111,15 @@ def _copies_on_nodes(tables: dict[str, TableState]) -> dict[str, int]:
 
 
 def nodes_of(table: TableState) -> list[str]:
+    """Return the node id of each assigned shard copy of the table, with one entry per copy."""
     return [copy.node_id for routing in table.routing for copy in routing.copies if copy.node_id is not None]
 
 
 def change_nodes(state: ClusterState, nodes: Mapping[str, NodeInfo], avoided: Collection[str] = ()) -> ClusterState:
-    """The state with these members: copies of the others are unassigned, and those that came back get theirs again.
+    """Return the state with ``nodes`` as its members, and reallocate shard copies accordingly.
 
-    A node whose process is a new one counts as gone and come back: it has no open shards.
+    Copies on nodes that left become unassigned, and returning nodes get their copies back. A node whose process
+    restarted counts as having left and returned, because it has no open shards.
     """
     gone = {
         node_id
@@ -125,7 +132,7 @@ def change_nodes(state: ClusterState, nodes: Mapping[str, NodeInfo], avoided: Co
         if node_id not in state.nodes or state.nodes[node_id].ephemeral_id != node.ephemeral_id
     }
     tables = {}
-    # Of ten thousand shards most are on nodes that stay.
+    # Skip unaffected tables quickly: of ten thousand shards, most are on nodes that stay.
     affected: set[str | None] = {None, *gone}
     for uuid, table in state.tables.items():
         if affected.isdisjoint([copy.node_id for routing in table.routing for copy in routing.copies]):
@@ -138,13 +145,17 @@ def change_nodes(state: ClusterState, nodes: Mapping[str, NodeInfo], avoided: Co
 
 
 def _without_nodes(routing: ShardRouting, gone: set[str], fresh: set[str]) -> ShardRouting:
-    # A copy that was only on its way is given up.
+    """Return the shard's routing after the ``gone`` nodes have left and the ``fresh`` nodes have joined."""
+    # A relocation whose target node left is abandoned.
     kept = tuple(copy for copy in routing.copies if not (copy.replaces and copy.node_id in gone))
     copies = tuple(_without_node(copy, gone, fresh) for copy in kept)
     return replace(routing, copies=copies) if kept != routing.copies or _differs(copies, kept) else routing
 
 
 def _without_node(copy: ShardCopy, gone: set[str], fresh: set[str]) -> ShardCopy:
+    """Return the copy unassigned if its node has left, or with its failure count reset if its last
+    node has rejoined.
+    """
     if copy.node_id is not None and copy.node_id in gone:
         return replace(
             copy,
@@ -161,9 +172,10 @@ def _without_node(copy: ShardCopy, gone: set[str], fresh: set[str]) -> ShardCopy
 
 
 def reroute(state: ClusterState, avoided: Collection[str] = (), *, of: Iterable[str] | None = None) -> ClusterState:
-    """The state with every unassigned copy that may be assigned on a node; an empty one on one that is not ``avoided``.
+    """Return the state with a node assigned to every unassigned shard copy that may have one.
 
-    ``of``: uuids of the tables that may have such copies, if it is known.
+    Empty copies go to nodes outside ``avoided`` where possible. ``table_uuids`` limits the search to those tables, if
+    the caller knows that no others have such copies.
     """
     data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
     asked = state.tables if of is None else of
@@ -188,7 +200,7 @@ def reroute_after_change(before: ClusterState, after: ClusterState, avoided: Col
     if after.tables is before.tables:
         return after
     if after.setting("cluster.routing.allocation.total_shards_per_node") is not None:
-        return reroute(after, avoided)  # A copy of any table that leaves a node makes room for the others.
+        return reroute(after, avoided)  # A copy of any table that leaves a node frees capacity for the others.
     redefined = [
         uuid
         for uuid, table in after.tables.items()
@@ -203,12 +215,13 @@ def _read_cluster_rules(state: ClusterState) -> tuple[object, ...]:
 
 
 def _is_unsettled(table: TableState, data_nodes: int) -> bool:
-    """Whether a copy has no node, or there are more copies or fewer than the table asks for."""
+    """Return True if a shard of the table has an unassigned or relocating copy, or the wrong number of copies."""
     copies = 1 + wanted_replicas(table.definition, data_nodes)
     return any(_wants_settling(routing, copies) for routing in table.routing)
 
 
 def _wants_settling(routing: ShardRouting, copies: int) -> bool:
+    """Return True if the shard has an unassigned or relocating copy, or does not have exactly ``copies`` copies."""
     return len(routing.copies) != copies or any(copy.node_id is None or copy.is_extra for copy in routing.copies)
 
 
@@ -219,7 +232,10 @@ def placement(
     in_table: Counter[str] | None = None,
     avoided: Collection[str] = (),
 ) -> Placement:
-    """Where copies of the table may go, and which node is the best for one. ``in_table``: its copies per node, if they may grow."""
+    """Return the `Placement` that says which nodes may hold copies of the table, and ranks those nodes.
+
+    ``in_table`` counts the table's copies per node. Pass it if the counts will grow while copies are being assigned.
+    """
     counts, settings = deciders.counts, table.definition.settings
     in_table = Counter(nodes_of(table)) if in_table is None else in_table
     return Placement(
@@ -237,7 +253,9 @@ def placement(
 def _rerouted(
     table: TableState, state: ClusterState, deciders: Deciders, counts: Counter[str], avoided: Collection[str]
 ) -> TableState:
-    """The table with its unassigned copies on nodes; ``counts`` grows by what is assigned."""
+    """Return the table with its unassigned copies assigned where possible, and add the new assignments
+    to ``counts``.
+    """
     in_table = Counter(nodes_of(table))
     place = placement(table, state, deciders, in_table, avoided)
     replicas = wanted_replicas(table.definition, len(place.data_nodes))
@@ -254,7 +272,10 @@ def _rerouted(
 
 
 def retry_failed(state: ClusterState, *, node_id: str | None = None) -> ClusterState:
-    """Try again to assign the copies that have failed too often; with ``node_id``, those that last failed there."""
+    """Reset the failure counts of unassigned copies and try to assign them again.
+
+    With ``node_id``, only copies that last failed on that node are retried.
+    """
     tables = {}
     for uuid, table in state.tables.items():
         routing = [_forgiven(shard, node_id) for shard in table.routing]
@@ -263,6 +284,9 @@ def retry_failed(state: ClusterState, *, node_id: str | None = None) -> ClusterS
 
 
 def _forgiven(routing: ShardRouting, node_id: str | None) -> ShardRouting:
+    """Return the routing with the failure counts of its unassigned copies reset, or only of those last
+    on ``node_id``.
+    """
     copies = tuple(
         replace(copy, failed_attempts=0)
         if copy.node_id is None and copy.failed_attempts and node_id in (None, copy.last_node_id)
@@ -273,9 +297,10 @@ def _forgiven(routing: ShardRouting, node_id: str | None) -> ShardRouting:
 
 
 def start_shards(state: ClusterState, copies: Iterable[StartedCopy]) -> ClusterState:
-    """The copies are open. News about one that is not (any more) initializing under its term changes nothing.
+    """Return the state with the reported shard copies marked as started.
 
-    Costs one new table per table and one new mapping of tables, however many copies there are.
+    A report is ignored unless its copy is initializing under the reported term. Each affected table and the mapping of
+    tables are rebuilt once, however many copies there are.
     """
     routings: dict[str, list[ShardRouting]] = {}
     for started in copies:
@@ -289,14 +314,17 @@ def start_shards(state: ClusterState, copies: Iterable[StartedCopy]) -> ClusterS
     if not routings:
         return state
     tables = {uuid: replace(state.tables[uuid], routing=tuple(routing)) for uuid, routing in routings.items()}
-    # Replicas wait for their primaries.
+    # Replicas can be assigned only once their primary has started.
     return reroute(replace(state, tables={**state.tables, **tables}), of=routings)
 
 
 def fail_shard(
     state: ClusterState, *, table_uuid: str, shard: int, allocation_id: str, term: int, reason: str
 ) -> ClusterState:
-    """The node cannot use its copy. Its id stays in ``in_sync``: what it holds may be the only data there is."""
+    """Unassign a shard copy that its node cannot use, and return the rerouted state.
+
+    The copy stays in the in-sync set, because it may hold the only remaining data.
+    """
     table = state.tables.get(table_uuid)
     if table is None or not 0 <= shard < len(table.routing):
         return state
@@ -305,16 +333,19 @@ def fail_shard(
 
 
 def mark_stale(state: ClusterState, command: CopyStale) -> ClusterState:
-    """The primary goes on without a copy that does not answer. Raises StaleRouting for who is no longer the primary."""
+    """Remove an unresponsive copy from the in-sync set at its primary's request, and return the rerouted state.
+
+    Raise VersionConflict if the shard is gone or the requester is no longer its primary.
+    """
     table = state.tables.get(command.table_uuid)
     if table is None or not 0 <= command.shard < len(table.routing):
-        raise VersionConflict(f"[{command.table_uuid}][{command.shard}] is no more")
+        raise VersionConflict(f"shard [{command.table_uuid}][{command.shard}] no longer exists")
     changed = without_stale(table.routing[command.shard], command)
     return reroute(with_routing(state, table, changed), of=(command.table_uuid,))
 
 
 def allocate_delayed(state: ClusterState, node_ids: Collection[str], table_uuids: Iterable[str]) -> ClusterState:
-    """Nodes that were waited for do not come back: their copies of these tables are made elsewhere."""
+    """Stop waiting for the given nodes to return, and allocate their replicas of the given tables elsewhere."""
     changed = {}
     for uuid in table_uuids:
         table = state.tables.get(uuid)
@@ -339,7 +370,7 @@ def add_found_copies(state: ClusterState, command: CopiesFound) -> ClusterState:
 
 
 def with_routing(state: ClusterState, table: TableState, routing: ShardRouting) -> ClusterState:
-    """The state with this routing of one shard of the table."""
+    """Return the state with the routing of one shard of the table replaced."""
     if routing is table.routing[routing.shard]:
         return state
     routings = (*table.routing[: routing.shard], routing, *table.routing[routing.shard + 1 :])
@@ -347,4 +378,5 @@ def with_routing(state: ClusterState, table: TableState, routing: ShardRouting) 
 
 
 def _differs(new: list[ShardRouting] | tuple[object, ...], old: tuple[object, ...]) -> bool:
+    """Return True if any element of ``new`` is a different object from the corresponding element of ``old``."""
     return any(a is not b for a, b in zip(new, old, strict=True))

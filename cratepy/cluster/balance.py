@@ -1,12 +1,13 @@
-"""Balance: which started copies should be on other nodes, and in which order they go there.
+"""Chooses which started shard copies to relocate, and in which order.
 
-In: the cluster state. Out: a few moves at a time, for the command ``MoveCopies``; none once all is well. Pure and deterministic. First
-copies that may not stay where they are (a filter, a full disk, a node that is taken out of service), then those whose move makes
-nodes more alike.
+The functions are pure and deterministic. They propose a few moves at a time for the ``MoveCopies`` command, and none
+once the cluster is balanced. Copies that may not stay on their node (because of a filter, a full disk or
+decommissioning) come first, then moves that even out the nodes.
 
-How much a node has of what it could do without is its *weight*: its shards, and more so its shards of the same table, each over the
-average. A copy moves if the weights of two nodes differ by more than ``cluster.routing.allocation.balance.threshold``; that is never the
-case again after the move, so copies do not go back and forth.
+A node's *weight* for a table combines its total number of shards and, more heavily, its number of shards of that table,
+each relative to the average. A copy moves if the weights of two nodes differ by more than
+``cluster.routing.allocation.balance.threshold``. The reverse move never qualifies afterwards, so copies do not
+oscillate.
 """
 
 from __future__ import annotations
@@ -26,21 +27,22 @@ from cratepy.model.state import ClusterState, ShardCopy, ShardRouting, TableStat
 from cratepy.records import dataclass
 
 replace = msgspec.structs.replace
-#: Settings and CrateDB's defaults: what a shard weighs, what one of the same table weighs, and how much two nodes may differ.
+#: Settings with CrateDB's defaults: the weight of a shard, the weight of a shard of the same table, and the allowed
+#: difference between two nodes.
 _WEIGHTS: Final = (
     ("cluster.routing.allocation.balance.shard", 0.45),
     ("cluster.routing.allocation.balance.index", 0.55),
     ("cluster.routing.allocation.balance.threshold", 1.0),
 )
-#: Sums of weights that should be equal differ by less than this.
+#: The tolerance for floating-point error when comparing weights.
 _ROUNDING: Final = 1e-6
 
-#: Whether a move has failed too often to be tried again.
+#: A predicate that returns True if a move has failed too often to be tried again.
 IsHopeless = Callable[[CopyMove], bool]
 
 
 def next_moves(state: ClusterState, is_hopeless: IsHopeless = lambda _: False) -> list[CopyMove]:
-    """What to begin now: as many as may be under way at a time, less those that are."""
+    """Return the relocations to start now, up to the concurrency limit minus those already in progress."""
     settings = {**state.settings_persistent, **state.settings_transient}
     under_way = sum(
         bool(copy.replaces) for table in state.tables.values() for routing in table.routing for copy in routing.copies
@@ -60,7 +62,10 @@ def _number(value: SettingValue, default: float) -> float:
 
 
 def may_rebalance(state: ClusterState, settings: dict[str, SettingValue]) -> bool:
-    """Whether copies may move for balance alone: not while others are missing, unless asked for."""
+    """Return True if the settings allow relocations for balance alone.
+
+    By default they do not while any copy is not started.
+    """
     if settings.get("cluster.routing.rebalance.enable") == "none":
         return False
     allowed = settings.get("cluster.routing.allocation.allow_rebalance") or "indices_all_active"
@@ -76,14 +81,17 @@ def may_rebalance(state: ClusterState, settings: dict[str, SettingValue]) -> boo
 
 @dataclass(frozen=True, slots=True)
 class Draining:
-    """What a node has to give away before it may be stopped; ``stuck`` are those that no other node may have, with the reasons."""
+    """The shards that a node must hand over before it may stop.
+
+    ``stuck`` lists those that no other node may take, with the reasons.
+    """
 
     shards: tuple[str, ...]
     stuck: tuple[str, ...]
 
 
 def draining(state: ClusterState, node_id: str) -> Draining:
-    """How far a node is that is being taken out of service (or would be)."""
+    """Return the shards that the node still has to hand over if it is decommissioned, whether or not that has begun."""
     retired = tuple(sorted({*state.coordination.retired, node_id}))
     state = replace(state, coordination=replace(state.coordination, retired=retired))
     counts = shard_counts(state)
@@ -109,14 +117,14 @@ def draining(state: ClusterState, node_id: str) -> Draining:
 
 @dataclass(frozen=True, slots=True)
 class _Candidate:
-    """A copy and where it would go."""
+    """A proposed relocation and the node that the copy would leave."""
 
     move: CopyMove
     source: str
 
 
 class _Planner:
-    """Moves under one state; what was chosen counts for the next choice."""
+    """Plans relocations for one cluster state. Each chosen move is counted when the next one is chosen."""
 
     def __init__(self, state: ClusterState, is_hopeless: IsHopeless) -> None:
         self._state = state
@@ -129,7 +137,7 @@ class _Planner:
         return placement(table, self._state, self._deciders)
 
     def forced(self, room: float) -> list[CopyMove]:
-        """Copies that have to leave their nodes."""
+        """Return up to ``capacity`` relocations of copies that must leave their nodes."""
         moves: list[CopyMove] = []
         is_simple = self._deciders.is_simple and not self._deciders.hosts_differ
         for table in self._state.tables.values():
@@ -145,7 +153,11 @@ class _Planner:
         return moves
 
     def _moved(self, table: TableState, routing: ShardRouting, copy: ShardCopy, target: str | None) -> list[CopyMove]:
-        """The move, if there is a node for it and it is not hopeless."""
+        """Record the move of a copy to ``target`` and return it in a list.
+
+        Return an empty list if there is no target, the shard already has a planned move, or this move has failed too
+        often.
+        """
         key = (table.definition.uuid, routing.shard)
         if target is None or key in self._chosen:
             return []
@@ -159,7 +171,7 @@ class _Planner:
         return [move]
 
     def balancing(self, room: float, settings: dict[str, SettingValue]) -> list[CopyMove]:
-        """The moves that make the greatest differences smaller."""
+        """Return up to ``capacity`` relocations that reduce the largest weight differences between nodes."""
         by_shard, by_table, threshold = (_number(settings.get(name), default) for name, default in _WEIGHTS)
         total, least = by_shard + by_table, max(threshold, 1.0) + _ROUNDING
         if not total:
@@ -177,7 +189,7 @@ class _Planner:
             uuid = best[1]
             found = self._between(self._state.tables[uuid], in_tables[uuid], by_shard / total, by_table / total, least)
             if found is None:
-                del in_tables[uuid]  # What could move may not.
+                del in_tables[uuid]  # The deciders allow no move that would balance this table.
                 continue
             in_tables[uuid].subtract([found.source])
             in_tables[uuid].update([found.move.node_id])
@@ -185,14 +197,19 @@ class _Planner:
         return moves
 
     def _spread(self, in_table: Counter[str], by_shard: float, by_table: float) -> float:
-        """How far the heaviest node that has some of the table is above the lightest one."""
+        """Return the weight difference between the heaviest node that holds a copy of the table and the
+        lightest node.
+        """
         heavy = max((by_shard * self._counts[n] + by_table * c for n, c in in_table.items() if c > 0), default=0.0)
         return heavy - min(by_shard * self._counts[n] + by_table * in_table[n] for n in self._counts)
 
     def _between(
         self, table: TableState, in_table: Counter[str], by_shard: float, by_table: float, least: float
     ) -> _Candidate | None:
-        """A copy of the table that goes from a heavy node to a light one that may have it."""
+        """Plan and return one allowed move of a copy of the table from a heavy node to a light one, or return None.
+
+        The weights of the two nodes must differ by more than ``least``.
+        """
 
         def weight(node_id: str) -> float:
             return by_shard * self._counts[node_id] + by_table * in_table[node_id]
@@ -204,7 +221,7 @@ class _Planner:
             targets = [node_id for node_id in nodes if weight(source) - weight(node_id) > least]
             if not targets:
                 return None
-            # Replicas first: nobody has to change over to another primary.
+            # Prefer replicas: moving one needs no primary handover.
             there = [
                 (copy.is_primary, -routing.shard, routing, copy)
                 for routing in table.routing
@@ -224,7 +241,7 @@ class _Planner:
 
 
 def _may_move(routing: ShardRouting, copy: ShardCopy) -> bool:
-    """One copy of a shard at a time, and only while its primary is there to make another."""
+    """Return True if the copy and its primary are started and no other copy of the shard is being relocated."""
     return (
         copy.state == "started"
         and routing.copies[0].state == "started"
@@ -233,7 +250,10 @@ def _may_move(routing: ShardRouting, copy: ShardCopy) -> bool:
 
 
 def _better_node(place: Placement, routing: ShardRouting, copy: ShardCopy) -> str | None:
-    """Where a copy should go that may not stay where it is, or is on a machine with another one; None: it stays."""
+    """Return the target node for a copy that may not stay on its node or shares a host with another copy.
+
+    None means it stays.
+    """
     deciders, copies = place.deciders, routing.copies
     assert copy.node_id is not None
     if next(deciders.against_remaining(copy, copies), None) is not None:

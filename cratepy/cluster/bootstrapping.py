@@ -1,7 +1,7 @@
-"""The first voting configuration of a cluster that has never existed.
+"""Chooses the first voting configuration of a new cluster.
 
-In: the options and what discovery finds. Out: at most one event, with the voters. A module of its own because it is done once in the
-life of a cluster, and whatever is wrong here makes two clusters.
+It uses the node's options and the nodes that discovery has found, and posts at most one event, which names the voters.
+This happens once in the life of a cluster and is kept separate because any mistake here causes a split brain.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from cratepy.cluster.transport import Transport
 from cratepy.model.state import ClusterState, NodeInfo
 
 logger = logging.getLogger(__name__)
-#: Between two looks at the nodes that are known, before and after a majority of the initial ones is.
+#: The intervals at which the known nodes are polled, before and after a majority of the initial master nodes is found.
 _LOOK_S = 0.05
 _LOOK_OFTEN_S = 0.02
 
 
 class Bootstrapping:
-    """Of the node ``me``; ``is_joined`` says whether it is in a cluster already."""
+    """Bootstraps a new cluster from the node ``me``. ``is_joined`` returns True once that node is in a cluster."""
 
     def __init__(
         self,
@@ -48,9 +48,10 @@ class Bootstrapping:
         self._post = post
 
     async def run(self, stored: ClusterState) -> None:
-        """Form the cluster if that is this node's part. ``stored`` is the state it had when it stopped.
+        """Bootstrap a new cluster if this node is configured to and has never been in one. ``stored`` is its persisted
+        state.
 
-        Raises SecurityError: not with a secret that can be guessed, which only clusters that exist may keep.
+        Raise SecurityError if the cluster secret is weak: only existing clusters may keep such a secret.
         """
         if stored.coordination.accepted_config or stored.version or not self._me.is_master_eligible:
             return
@@ -62,23 +63,26 @@ class Bootstrapping:
             await self._with_majority()
 
     def _form(self, voters: tuple[str, ...]) -> None:
+        """Post the first voting configuration to the coordinator. Raise SecurityError if the cluster secret is weak."""
         security = self._options.security
         if security is not None and security.weakness:
             raise SecurityError(
-                f"[cluster.secret] can be guessed: {security.weakness}. A new cluster needs a better one, the same on all nodes; "
-                "openssl rand -base64 24 makes one"
+                f"[cluster.secret] can be guessed: {security.weakness}. A new cluster needs a better one, the same on all nodes; generate one with openssl rand -base64 24"
             )
         self._post(Bootstrapped(voters))
 
     @property
     def _is_open(self) -> bool:
+        """True while this node has neither joined nor discovered an existing cluster."""
         return not self._is_joined() and not self._discovery.found_cluster
 
     def _known(self) -> list[NodeInfo]:
         return [node for node in self._discovery.known.values() if self._transport.connected(node.id)]
 
     async def _with_majority(self) -> None:
-        """``cluster.initial_master_nodes``: of all of them, or after some time of a majority."""
+        """Bootstrap once all ``cluster.initial_master_nodes`` are connected, or a majority of them has been for a
+        while.
+        """
         initial = self._options.initial_master_nodes
         majority_since: float | None = None
         while self._is_open:
@@ -93,7 +97,11 @@ class Bootstrapping:
             await trio.sleep(_LOOK_S if majority_since is None else _LOOK_OFTEN_S)
 
     async def _when_complete(self, expected: int) -> None:
-        """``cluster.bootstrap_expect``: safe because of exactly n nodes there is only one set of n."""
+        """Bootstrap once exactly ``expected`` master-eligible nodes (``cluster.bootstrap_expect``) are connected,
+        including this one.
+
+        This is safe because exactly n nodes contain only one set of n nodes.
+        """
         is_told = False
         while self._is_open:
             voters = [self._me, *(node for node in self._known() if node.is_master_eligible)]

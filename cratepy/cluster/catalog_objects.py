@@ -1,4 +1,4 @@
-"""Commands about :mod:`cratepy.model.catalog_objects`, applied to the cluster state."""
+"""Applies commands that create and drop :mod:`cratepy.model.catalog_objects` to the cluster state."""
 
 from __future__ import annotations
 
@@ -30,7 +30,12 @@ from cratepy.model.types import DataType, Field, array_of
 
 
 def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists: str) -> ClusterState:
-    """See :class:`PutObjects`."""
+    """Return the state with the catalog objects added, and with the labels of enum types updated wherever the types are
+    used.
+
+    ``if_exists`` says what happens to an object that already exists: "fail" raises, "replace" overwrites it, and
+    anything else keeps it.
+    """
     made = dict(state.objects)
     for new in objects:
         if isinstance(new, UserMapping | ForeignTable):
@@ -59,7 +64,10 @@ def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists
 
 
 def _labels(state: ClusterState, new: Sequence[CatalogObject]) -> dict[int, tuple[str, ...]]:
-    """By oid, every label that any copy of an enum has: rows may hold it. The copy with the most labels gives the order."""
+    """Return, by type oid, every label that any embedded copy of an enum type has, because rows may hold any of them.
+
+    The copy with the most labels determines their order.
+    """
     used = [kind for known in (*new, *state.objects.values()) for kind in known.types]
     used += [column.type for table in state.tables.values() for column in table.definition.columns]
     copies = dict.fromkeys(kind.named for outer in used for kind in user_types_in(outer) if kind.named)
@@ -70,6 +78,9 @@ def _labels(state: ClusterState, new: Sequence[CatalogObject]) -> dict[int, tupl
 
 
 def _relabelled(data_type: DataType, labels: dict[int, tuple[str, ...]]) -> DataType:
+    """Return the type with the labels of every enum inside it replaced by those in ``labels``, which
+    is keyed by oid.
+    """
     if data_type.element is not None:
         return array_of(_relabelled(data_type.element, labels))
     named = data_type.named
@@ -80,7 +91,7 @@ def _relabelled(data_type: DataType, labels: dict[int, tuple[str, ...]]) -> Data
 
 
 def drop_objects(state: ClusterState, objects: Sequence[CatalogObject]) -> ClusterState:
-    """See :class:`DropObjects`."""
+    """Return the state without the catalog objects. Raise ObjectInUse if anything else depends on one of them."""
     keys = {known.key for known in objects}
     if not keys.isdisjoint(state.objects):
         state = replace(state, objects={key: known for key, known in state.objects.items() if key not in keys})

@@ -1,11 +1,12 @@
-"""Mutual TLS from ``cluster.secret``: each node derives the same keys from it, and trusts nothing else.
+"""Sets up mutual TLS from ``cluster.secret``: each node derives the same keys from it and trusts no others.
 
-In: the secret. Out: TLS contexts, and why the secret is weak, if it is.
+Any client that reaches the transport port receives a certificate and can test guesses of the secret offline. The key is
+therefore derived with scrypt, so that each guess costs as much as the derivation at node start.
 
-Whoever reaches the transport port is shown a certificate, and can try at home which secret makes it: so the key comes from scrypt, and each guess costs
-what a start costs. Earlier versions took the key from HKDF, which is guessed thousands of times faster. Their nodes are still understood
-(docs/decisions/0020): a server shows them their certificate, and only while there are some (:class:`EarlierNodes`); a client, which speaks
-after the server has proven that it knows the secret, trusts both and has a certificate that both trust.
+Earlier versions derived the key with HKDF, which can be guessed thousands of times faster. Such legacy nodes are still
+supported (docs/decisions/0020). A server presents the legacy certificate only while the cluster has legacy nodes
+(:class:`LegacyNodeTracker`). A client speaks only after the server has proven that it knows the secret, so it trusts
+both certificates and presents one that both versions trust.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SECRET_CHARS_MIN: Final = 16
-#: Of a secret that is not weak: different characters, and characters beside well-known words, rows and repetitions.
+#: What a strong secret needs: this many distinct characters, and this many characters outside well-known words,
+#: sequences and repetitions.
 _DIFFERENT_MIN: Final = 6
 _UNKNOWN_MIN: Final = 8
 _LOOKED_AT: Final = 200
@@ -46,35 +48,35 @@ _ROWS: Final = (
     "qwertzuiop",
 )
 
-#: All nodes must make the same key, so the salt is no secret and the same for everybody.
+#: All nodes must derive the same key, so the salt is public and fixed.
 _SALT: Final = b"cratepy transport key 2"
-#: 16 MiB, and about 60 ms of one processor.
+#: This cost takes 16 MiB and about 60 ms on one core.
 _SCRYPT_COST: Final = 2**14
 _EARLIER_KEY_INFO: Final = b"cratepy transport key 1"
 
 
 def weakness(secret: str) -> str:
-    """Why others could guess the secret; empty if they hardly can."""
+    """Return the reason why the secret is easy to guess, or an empty string if it is strong enough."""
     if len(set(secret)) < _DIFFERENT_MIN:
         return f"it has less than {_DIFFERENT_MIN} different characters"
-    rest = re.sub(r"(.+?)\1+", r"\1", _WELL_KNOWN.sub("", secret[:_LOOKED_AT]))  # what is repeated counts once
+    rest = re.sub(r"(.+?)\1+", r"\1", _WELL_KNOWN.sub("", secret[:_LOOKED_AT]))  # a repeated substring counts once
     unknown = len(rest) - sum(_follows(first, second) for first, second in itertools.pairwise(rest))
     if unknown < _UNKNOWN_MIN:
-        return "it is made of well-known words, repetitions and rows like 1234"
+        return "it is made of well-known words, repetitions and sequences like 1234"
     return ""
 
 
 def _follows(first: str, second: str) -> bool:
-    """Whether the characters are neighbours in the alphabet, in counting or on a keyboard."""
+    """Return True if the two characters are adjacent in the alphabet, among the digits or on a keyboard."""
     pair = (first + second).lower()
     return any(pair in row or pair in row[::-1] for row in _ROWS)
 
 
 def from_secret(secret: str) -> TransportSecurity:
-    """The contexts of everybody who knows the secret. Raises SecurityError: it is too short to be one."""
+    """Derive the transport's TLS contexts from the cluster secret. Raise SecurityError if the secret is too short."""
     if len(secret) < SECRET_CHARS_MIN:
         raise SecurityError(f"[cluster.secret] must have at least {SECRET_CHARS_MIN} characters")
-    # Only needed with a secret; 60 ms and 10 MiB of every start otherwise.
+    # Imported here because only nodes with a secret need it; the import costs 60 ms and 10 MiB at start.
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF
@@ -101,7 +103,10 @@ def from_secret(secret: str) -> TransportSecurity:
 def _certificate(
     name: str, key: Ed25519PrivateKey, *, issuer: Certificate | None = None, issuer_key: Ed25519PrivateKey | None = None
 ) -> Certificate:
-    """Everything in it is fixed, and Ed25519 signs deterministically: every node makes the same one."""
+    """Build an X.509 certificate for the key, self-signed unless an issuer is given.
+
+    All fields are fixed and Ed25519 signatures are deterministic, so every node builds the same certificate.
+    """
     from cryptography import x509
 
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
@@ -122,6 +127,7 @@ def _certificate(
 def _context(
     side: int, certificate: Certificate, key: Ed25519PrivateKey, *, trusted: tuple[Certificate, ...]
 ) -> ssl.SSLContext:
+    """Build the TLS context for one side of a connection, presenting ``certificate`` and trusting only ``trusted``."""
     from cryptography.hazmat.primitives import serialization
 
     pem = certificate.public_bytes(serialization.Encoding.PEM) + key.private_bytes(
@@ -134,14 +140,15 @@ def _context(
             key=path,
             trusted="".join(each.public_bytes(serialization.Encoding.PEM).decode() for each in trusted),
         )
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a certificate named here is trusted, whoever has signed it
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust a listed certificate regardless of its issuer
     return context
 
 
 class EarlierNodes:
-    """How long ago the cluster had a node that knows only the key of earlier versions: for so long it may come back.
+    """Tracks how long ago the cluster last had a legacy node, which knows only the HKDF key of earlier versions.
 
-    Nodes tell each other when they connect. One of an earlier version says nothing.
+    A legacy node may reconnect for a limited time after that. Nodes exchange this age in the handshake; a legacy node
+    sends none.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -154,13 +161,17 @@ class EarlierNodes:
 
     @property
     def are_expected(self) -> bool:
+        """True if a legacy node was seen recently enough that legacy nodes may still connect."""
         return self.age_s < limits.EARLIER_NODES_S
 
     def hear(self, age_s: float | None) -> None:
-        """From a node that has proven to know the secret; None: it is an earlier one."""
+        """Record that an authenticated peer saw a legacy node ``age_s`` seconds ago.
+
+        None means the peer itself is a legacy node.
+        """
         were_expected = self.are_expected
         self._last_at = max(self._last_at, self._clock.monotonic() - max(age_s or 0.0, 0.0))
         if self.are_expected and not were_expected:
             logger.info(
-                "there are nodes of an earlier version: they are let in, until a day after the last one is gone"
+                "the cluster has nodes of an earlier version: they may connect until a day after the last one has left"
             )

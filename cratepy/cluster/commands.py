@@ -1,7 +1,8 @@
-"""Commands applied: ``apply(state, command) → state``, pure, the only way the cluster state changes besides membership.
+"""Applies a command to the cluster state. Apart from membership changes, this is the only way the state changes.
 
-Enter the state and one command of :mod:`cratepy.model.commands`; leaves the new state (the same object if nothing
-changed), or a CrateError in CrateDB's words. Time and chance came with the command.
+:func:`apply` takes the state and one command of :mod:`cratepy.model.commands`. It returns the new state (the same
+object if nothing changed) or raises a CrateError with CrateDB's message. It is pure: timestamps and random values
+arrive in the command.
 """
 
 from __future__ import annotations
@@ -95,15 +96,17 @@ _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
 
 
 def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) -> ClusterState:
-    """The state after the command. Raises the CrateError the client is told.
+    """Return the state after the command, with shards rerouted. Raise the CrateError for the client if the command is
+    rejected.
 
-    ``avoided``: nodes that get no new shard as long as there are others, because the master does not hear of them.
+    ``avoided`` lists nodes that have stopped responding to the master. They get new shards only if no other node can.
     """
     changed = allocation.reroute_after_change(state, _changed_by(state, command, avoided), avoided)
     return full_disks.release_moved(state, changed)
 
 
 def _changed_by(state: ClusterState, command: Command, avoided: Collection[str]) -> ClusterState:
+    """Run the handler for the command's type and return the resulting state."""
     match command:
         case CreateTable():
             return publish_new_tables(table_commands.create_table(state, command, avoided))
@@ -199,6 +202,7 @@ def _changed_by(state: ClusterState, command: Command, avoided: Collection[str])
 
 
 def _check_owns_nothing(state: ClusterState, user: str) -> None:
+    """Raise DependentObjects if the user owns a publication, a subscription or a user mapping."""
     owned = [f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user]
     owned += [f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user]
     owned += [f"The {one.key}" for one in state.defined(UserMapping) if one.name.name == user]
@@ -207,6 +211,7 @@ def _check_owns_nothing(state: ClusterState, user: str) -> None:
 
 
 def _retire_nodes(state: ClusterState, node_ids: tuple[str, ...]) -> ClusterState:
+    """Return the state in which exactly these nodes are marked as being decommissioned."""
     retired = tuple(sorted(set(node_ids)))
     if retired == state.coordination.retired:
         return state
@@ -301,7 +306,7 @@ def _set_cluster_settings(state: ClusterState, command: SetClusterSettings) -> C
         persistent = table_commands.changed_settings(state.settings_persistent, command.settings)
         return state if persistent == state.settings_persistent else replace(state, settings_persistent=persistent)
     resets = {name: None for name, value in command.settings.items() if value is None}
-    # A reset names a setting, not a storage: it takes the value away from both.
+    # A reset applies to the setting as a whole: it removes both the persistent and the transient value.
     persistent = table_commands.changed_settings(state.settings_persistent, dict(resets))
     transient = table_commands.changed_settings(state.settings_transient, command.settings)
     if (persistent, transient) == (state.settings_persistent, state.settings_transient):

@@ -1,13 +1,14 @@
-"""The two ends of a connection between nodes: requests and streams go from who opened it to who accepted it.
+"""Implements the two ends of a connection between nodes. Requests and streams go from the opening node to the accepting
+one.
 
-:class:`Outgoing` numbers requests and streams, waits for answers and credits, and fails everything in flight the moment
-the connection breaks. :class:`Incoming` runs handlers, answers, and receives streams. Neither knows who the peers are or
-when to connect; that is :mod:`cratepy.cluster.transport`.
+:class:`OutgoingConnection` numbers requests and streams, waits for replies and credits, and fails everything in flight
+as soon as the connection breaks. :class:`IncomingConnection` runs request handlers, sends their replies and receives
+streams. Choosing peers and reconnecting is left to :mod:`cratepy.cluster.transport`.
 
-A handler may be a plain function: then its answer is sent before the next frame is read, or when the
-:class:`~cratepy.cluster.pending_reply.PendingReply` that it returns is complete, without a task. A coroutine function gets a
-task; it is cancelled when the deadline of the request passes, when the requester waits no longer, or when the connection
-breaks. ``limits.TRANSPORT_HANDLERS_MAX`` of both may be under way per connection.
+A request handler may be a synchronous function, which needs no task. Its reply is sent before the next frame is read
+or, if it returns a :class:`~cratepy.cluster.pending_reply.PendingReply`, when that completes. A coroutine handler runs
+in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the connection breaks.
+At most ``limits.TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ from cratepy.records import dataclass
 
 logger = logging.getLogger(__name__)
 
-#: Conditions that a handler may raise for its caller to act on.
+#: Conditions that a handler may raise and that are re-raised on the requesting node.
 _TRAVELLING_CONDITIONS: Final[dict[str, type[Condition]]] = {
     "StaleRouting": StaleRouting,
     "RequestTimeout": RequestTimeout,
@@ -61,7 +62,7 @@ Handler = Callable[[str, Any], Awaitable[Any] | Any]
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """A registered action: how its request is decoded and who answers it."""
+    """A registered transport action: its name, the decoder of its requests and its handler."""
 
     name: str
     decoder: msgspec.msgpack.Decoder[Any]
@@ -69,7 +70,10 @@ class Action:
 
 
 def error_body(error: CrateError | Condition) -> bytes:
-    """An error for the wire; a peer this node could not reach is told as what it is to the requester."""
+    """Encode an error as the body of an ERROR frame.
+
+    PeerUnavailable is sent as NodeUnavailable, because the unreachable node is not the requester's own peer.
+    """
     if isinstance(error, CrateError):
         return _encode(WireError(*error_to_wire(error)))
     if isinstance(error, PeerUnavailable):
@@ -78,21 +82,21 @@ def error_body(error: CrateError | Condition) -> bytes:
 
 
 def error_of(body: bytes) -> CrateError | Condition:
-    """The error another node answered with."""
+    """Decode the body of an ERROR frame into the exception to raise."""
     wire_error = decode_body(body, WireError)
     condition = _TRAVELLING_CONDITIONS.get(wire_error.name)
     return condition(wire_error.message) if condition else error_from_wire(wire_error.name, wire_error.message)
 
 
 def report_bug(action: str, error: Exception) -> InternalError:
-    """Log what no handler should raise, and what to answer instead."""
+    """Log an unexpected exception from a request handler, and return the InternalError to reply with."""
     logger.error("handler of %s failed", action, exc_info=error)
     return InternalError(f"internal error in {action}; see the log of the node")
 
 
 @dataclass(frozen=True, slots=True)
 class _BegunRequest:
-    """A request that no task waits for."""
+    """An in-flight request that completes a `PendingReply` instead of waking a task."""
 
     action: str
     reply: PendingReply
@@ -101,16 +105,16 @@ class _BegunRequest:
 
 
 class Outgoing:
-    """My end of a connection I opened."""
+    """The local end of a connection that this node opened. It sends requests and streams to the peer."""
 
     def __init__(
         self, wire: Wire, *, peer_id: str, ephemeral_id: str, is_earlier: bool = False, messages: int = 1
     ) -> None:
         self.peer_id = peer_id
         self.ephemeral_id = ephemeral_id
-        #: The peer knows only the transport key of earlier versions.
+        #: True if the peer knows only the transport key of earlier versions.
         self.is_earlier = is_earlier
-        #: What the peer understands, see :data:`~cratepy.protocols.node.messages.MESSAGES`.
+        #: The message set version that the peer supports; see :data:`~cratepy.protocols.node.messages.MESSAGES`.
         self.messages = messages
         self.wire = wire
         self._next_number = 0
@@ -119,9 +123,9 @@ class Outgoing:
         self._streams: dict[int, StreamSender] = {}
 
     async def request(self, action: str, payload: bytes, *, timeout_s: float) -> bytes:
-        """Send and wait for the answer.
+        """Send a request and return the encoded reply.
 
-        Raises PeerUnavailable, RequestTimeout, or the error the handler raised. Cancelling it cancels the handler.
+        Raise PeerUnavailable, RequestTimeout or the handler's error. Cancelling this call cancels the remote handler.
         """
         if len(self._waiting) >= limits.TRANSPORT_IN_FLIGHT_MAX:
             raise PeerUnavailable(self.peer_id, sent=False)
@@ -141,9 +145,10 @@ class Outgoing:
     def begin(
         self, action: str, payload: bytes, *, decode: Callable[[bytes], Any], timeout_s: float
     ) -> PendingReply | None:
-        """:meth:`request` without a task: the reply is completed with the decoded answer, or fails with what that raises.
+        """Send a request without waiting, and return a `PendingReply` for the decoded reply or the error.
 
-        None: it would have to wait before it is sent. An answer that does not come is noticed by :meth:`expire`.
+        Return None, without sending, if the connection is congested, broken or at its in-flight limit. Timeouts are
+        detected by :meth:`expire`.
         """
         if self.wire.is_congested or self.wire.is_broken or len(self._waiting) >= limits.TRANSPORT_IN_FLIGHT_MAX:
             return None
@@ -159,7 +164,7 @@ class Outgoing:
         return reply
 
     def expire(self) -> None:
-        """Fail the begun requests whose time is over."""
+        """Fail the requests sent by :meth:`request_nowait` whose deadline has passed."""
         now = trio.current_time()
         for number, waiting in list(self._waiting.items()):
             if isinstance(waiting, _BegunRequest) and waiting.deadline <= now:
@@ -167,6 +172,8 @@ class Outgoing:
                 waiting.reply.fail(RequestTimeout(f"{waiting.action} was not answered by node {self.peer_id} in time"))
 
     async def _answer(self, number: int) -> bytes:
+        """Wait for the reply to the numbered request. If cancelled, send a CANCEL frame to the peer."""
+
         def abort(_: Callable[[], None]) -> trio.lowlevel.Abort:
             del self._waiting[number]
             self._send_quietly(Kind.CANCEL, number)
@@ -183,17 +190,17 @@ class Outgoing:
             raise PeerUnavailable(self.peer_id, sent=False) from error
 
     def notify(self, action: str, payload: bytes) -> bool:
-        """Send a request that is not answered; whether it went out."""
+        """Send a one-way request, which gets no reply. Return False if the connection is broken."""
         return self._send_quietly(Kind.NOTICE, 0, encode_request(action, 0, payload))
 
     def ping(self) -> int:
-        """Send a ping. Return how many were sent before it since the peer was last heard."""
+        """Send a ping, and return the number of earlier pings sent since the last frame from the peer."""
         self._send_quietly(Kind.PING, 0)
         self._unanswered_pings += 1
         return self._unanswered_pings - 1
 
     def open_stream(self, key: str) -> StreamSender:
-        """A stream to the peer; it accepts or refuses later."""
+        """Open a stream to the peer and return its sending end. The peer accepts or refuses it later."""
         self._next_number += 1
         number = self._next_number
         schema: pa.Schema | None = None
@@ -219,7 +226,10 @@ class Outgoing:
         return sender
 
     def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> bool:
-        """Send; a broken connection is noticed by its reader, which fails everything that waits."""
+        """Send a frame, and return False if the connection is broken.
+
+        The reader task then fails all pending requests.
+        """
         try:
             self.wire.send(kind, number, body)
         except WireBroken:
@@ -227,14 +237,14 @@ class Outgoing:
         return True
 
     async def run(self) -> None:
-        """Read answers until the connection breaks; then fail all that is in flight and return."""
+        """Read replies until the connection breaks, then fail all requests and streams in flight."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.wire.run_writer)
                 await self.wire.run_reader(self._on_frame)
                 nursery.cancel_scope.cancel()
         finally:
-            self.wire.close("the node stops")
+            self.wire.close("this node is stopping")
             waiting, self._waiting = self._waiting, {}
             for one in waiting.values():
                 self._end(one, outcome.Error(PeerUnavailable(self.peer_id, sent=True)))
@@ -247,7 +257,7 @@ class Outgoing:
         match frame.kind:
             case Kind.REPLY | Kind.ERROR:
                 waiting = self._waiting.pop(frame.number, None)
-                if waiting is not None:  # None: the requester has stopped waiting
+                if waiting is not None:  # None if the requester has stopped waiting
                     is_reply = frame.kind is Kind.REPLY
                     self._end(waiting, outcome.Value(frame.body) if is_reply else outcome.Error(error_of(frame.body)))
             case Kind.STREAM_CREDIT:
@@ -261,10 +271,11 @@ class Outgoing:
             case Kind.PONG:
                 pass
             case _:
-                raise FrameError(f"a frame of kind {frame.kind.name} from who accepted the connection")
+                raise FrameError(f"unexpected {frame.kind.name} frame from the node that accepted the connection")
 
     @staticmethod
     def _end(waiting: trio.lowlevel.Task | _BegunRequest, answer: outcome.Value[bytes] | outcome.Error) -> None:
+        """Deliver a reply or an error to the task or the pending request that waits for it."""
         if not isinstance(waiting, _BegunRequest):
             trio.lowlevel.reschedule(waiting, answer)
         elif isinstance(answer, outcome.Error):
@@ -279,7 +290,7 @@ class Outgoing:
 
 
 class Incoming:
-    """My end of a connection a peer opened."""
+    """The local end of a connection that a peer opened. It handles the peer's requests and receives its streams."""
 
     def __init__(
         self, wire: Wire, *, peer_id: str, actions: dict[str, Action], streams: StreamRegistry, now: Callable[[], float]
@@ -290,21 +301,21 @@ class Incoming:
         self._registry = streams
         self._now = now
         self._running: dict[int, trio.CancelScope | PendingReply] = {}
-        # Notices have no number of their own; negative ones name their running handlers.
+        # One-way requests have no number, so their running handlers are keyed by negative numbers.
         self._last_notice = 0
         self._handlers_free = trio.Event()
         self._streams: dict[int, StreamReceiver] = {}
         self._schemas: dict[int, pa.Schema] = {}
 
     async def run(self) -> None:
-        """Serve the peer until the connection breaks."""
+        """Serve the peer's requests and streams until the connection breaks."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.wire.run_writer)
                 await self._serve(nursery)
                 nursery.cancel_scope.cancel()
         finally:
-            self.wire.close("the node stops")
+            self.wire.close("this node is stopping")
             for receiver in self._streams.values():
                 receiver.on_lost(self.peer_id)
             self._streams.clear()
@@ -323,7 +334,7 @@ class Incoming:
                 if self.wire.is_congested:
                     await self.wire.drained()
         except FrameError as error:
-            logger.warning("connection from node %s ends: %s", self.peer_id, error)
+            logger.warning("closing the connection from node %s: %s", self.peer_id, error)
             self.wire.close(str(error))
         except WireBroken:
             return
@@ -345,7 +356,7 @@ class Incoming:
             raise FrameError(f"request {name} cannot be read: {error}") from error
         try:
             answer = action.handler(self.peer_id, request)
-        except Exception as error:  # the edge of a handler: its error is the answer
+        except Exception as error:  # any error from a handler becomes the reply
             self._reply_error(number, error, name)
             return
         if inspect.iscoroutine(answer):
@@ -359,6 +370,7 @@ class Incoming:
             self._reply(number, answer)
 
     def _complete(self, number: int, name: str, answer: Any, error: BaseException | None) -> None:
+        """Send the result of a completed `PendingReply` and release its handler slot."""
         if error is None:
             self._reply(number, answer)
         else:
@@ -366,6 +378,7 @@ class Incoming:
         self._ended(number)
 
     def _ended(self, number: int) -> None:
+        """Release the handler slot of a finished request, so that reading resumes if it was paused at the limit."""
         del self._running[number]
         self._handlers_free.set()
 
@@ -378,7 +391,7 @@ class Incoming:
                 self._reply(number, await handler)
         except (CrateError, Condition) as error:
             self._reply_error(number, error, name)
-        except Exception as error:  # the edge of a handler: a bug fails this request, not the connection
+        except Exception as error:  # a bug in a handler fails this request, not the connection
             self._reply_error(number, error, name)
         finally:
             self._ended(number)
@@ -397,7 +410,7 @@ class Incoming:
             self._send_quietly(Kind.ERROR, number, error_body(error))
 
     def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
-        """Send; if the connection is gone, its reader knows and nobody waits for this."""
+        """Send a frame and ignore a broken connection, which the reader task detects."""
         try:
             self.wire.send(kind, number, body)
         except WireBroken:
@@ -418,7 +431,7 @@ class Incoming:
                 if (receiver := self._streams.get(number)) is not None:
                     schema = self._schemas.get(number)
                     if schema is None:
-                        raise FrameError("a batch without a schema before it")
+                        raise FrameError("received a stream batch before its schema")
                     receiver.on_batch((schema, pa.py_buffer(frame.body)))
             case Kind.STREAM_END:
                 end = decode_body(frame.body, StreamEnd)
@@ -430,7 +443,7 @@ class Incoming:
             case Kind.PONG:
                 pass
             case _:
-                raise FrameError(f"a frame of kind {frame.kind.name} from who opened the connection")
+                raise FrameError(f"unexpected {frame.kind.name} frame from the node that opened the connection")
 
     def _open_stream(self, number: int, key: str) -> None:
         receiver = None
@@ -453,7 +466,7 @@ class Incoming:
 
 
 def first_cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first leaf of a group that is told to clients, else the first leaf."""
+    """Return the first CrateError or Condition in a nested exception group, or else its first exception."""
     leaves: list[BaseException] = []
     pending: list[BaseException] = [group]
     while pending:

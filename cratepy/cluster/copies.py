@@ -1,16 +1,19 @@
-"""The copies of one shard: which is the primary, which replicas there are, and on which nodes. Pure functions of its routing.
+"""Decides which copy of a shard is the primary, which replicas exist and on which nodes, as pure functions of its
+routing.
 
-In: the routing of a shard, what happened, and a :class:`Placement` that says which nodes there are. Out: the routing after
-it. The first of ``copies`` is the primary. The rules that keep every acknowledged write:
+Each function takes a shard's routing, an event, and sometimes a :class:`Placement` that describes the nodes, and
+returns the new routing. The first of ``copies`` is the primary. These rules preserve every acknowledged write:
 
-* ``in_sync`` names the copies that have them all. Only one of these becomes primary: a started replica at once, else one on
-  the disk of its node. Without any of them the shard stays unassigned; an empty copy never replaces data.
-* Every new primary has a new ``primary_term``, so that whoever acted as primary before is fenced.
-* A copy enters ``in_sync`` when the primary has found it complete. It leaves when the primary goes on without it, and
-  only the primary of the current term may ask for that; a node that is gone is not reason enough.
+- ``in_sync`` names the copies that hold all acknowledged writes, and only such a copy can become primary: a started
+  replica immediately, or else one on the disk of its node. Without one the shard stays unassigned; an empty copy never
+  replaces data.
+- Every new primary gets a new ``primary_term``, which fences the previous primary.
+- A copy enters ``in_sync`` when the primary reports that it has caught up. It leaves when the primary continues without
+  it, which only the primary of the current term may request. The loss of its node is not enough.
 
-A copy moves in that another one is made on the new node and takes its place when it is complete. If it was the primary, the new one leads
-at once, and the old one goes on to count until its node has said that it answers nobody any more.
+To relocate a copy, a new one is created on the target node and replaces the source once it is in sync. If the source
+was the primary, the new copy is promoted immediately, and the old one stays in sync until its node reports that it no
+longer serves reads.
 """
 
 from __future__ import annotations
@@ -31,39 +34,46 @@ from cratepy.records import dataclass
 
 replace = msgspec.structs.replace
 
-#: Why a copy has no node: its node may come back with its data, and is waited for.
+#: The reason for an unassigned copy whose node left. Allocation waits for the node, which may return with its data.
 NODE_LEFT: Final = "node left"
-#: Why a copy goes that was the primary: another one has taken its place.
+#: The reason for a former primary that is leaving because another copy has replaced it.
 MOVED: Final = "moved"
-#: Why a copy has no node: the cluster state had forgotten it, and its node reported it when the primary was lost.
+#: The reason for an unassigned copy that was missing from the cluster state until its node reported it after the
+#: primary was lost.
 FOUND: Final = "found on disk"
-#: A replica that failed so often on a node is made anew, elsewhere if there is another one.
+#: After this many failures on one node, a replica is recreated from scratch, on another node if possible.
 _SAME_NODE_ATTEMPTS: Final = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Placement:
-    """Where copies of a table may go. ``rank`` orders nodes, the best first."""
+    """The nodes and rules for placing the shard copies of one table.
+
+    ``rank`` is a sort key that puts the best node first.
+    """
 
     table_uuid: str
-    #: Of the state that is being made: new copies get names of it.
+    #: The version of the state being built. New allocation ids are derived from it.
     version: int
     nodes: Mapping[str, NodeInfo]
     data_nodes: Sequence[str]
     rank: Callable[[str], Any]
     deciders: TableDeciders
-    #: Attempts to use a copy where its data is.
+    #: The maximum number of attempts to use a copy on the node that has its data.
     retries_max: int = limits.ALLOCATION_RETRIES_MAX
-    #: Whether the number of replicas follows the number of data nodes, as with ``0-1``.
+    #: True if the number of replicas follows the number of data nodes, as with ``0-1``.
     has_replica_range: bool = False
 
     def has(self, node_id: str | None) -> bool:
-        """Whether the node is here and keeps data."""
+        """Return True if the node is a data node of the cluster."""
         node = self.nodes.get(node_id or "")
         return node is not None and node.is_data
 
     def best(self, copies: Sequence[ShardCopy], copy: ShardCopy, *, is_moving: bool = False) -> str | None:
-        """A node for one of the shard's copies, not the last one unless there is no other; None if no node may have it."""
+        """Return the best node for ``copy``, one of the shard's ``copies``, or None if no node is allowed.
+
+        The node that last held the copy is chosen only if there is no other.
+        """
         deciders, moving = self.deciders, copy if is_moving else None
         if not is_moving and deciders.against_making(is_primary=copy.is_primary) is not None:
             return None
@@ -76,9 +86,10 @@ class Placement:
         )
 
     def new_id(self, routing: ShardRouting) -> str:
-        """The name of a new copy of the shard: the same on whichever master computes this state, and never used before.
+        """Return an unused allocation id for a new copy of the shard. Any master that computes this state gets the same
+        id.
 
-        Several commands make one version of the state, so the version alone does not tell it from the copies there are.
+        Several commands can share one state version, so the version alone does not make the id unique.
         """
         taken = {*routing.in_sync, *(copy.allocation_id for copy in routing.copies)}
         prefix = f"{self.table_uuid}/{routing.shard}/{self.version}/{routing.primary_term}"
@@ -87,17 +98,22 @@ class Placement:
 
 
 def unassigned_copy(reason: str, *, is_primary: bool = False) -> ShardCopy:
-    """A copy that is wanted and has no name, place or data yet."""
+    """Return a placeholder for a required shard copy that has no allocation id, node or data yet."""
     return ShardCopy(allocation_id="", node_id=None, is_primary=is_primary, state="unassigned", reason=reason)
 
 
 def settled_copies(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
-    """The shard with a primary if it can have one, as many replicas as are wanted, and nodes for those that can begin."""
+    """Return the shard's routing with a primary if one is available, ``replicas`` replicas, and nodes for the replicas
+    that can start.
+    """
     routing = _with_sensible_moves(_with_primary(_with_as_many(routing, replicas, place), place))
     return _with_replica_nodes(routing, place) if routing.copies[0].state == "started" else routing
 
 
 def _with_as_many(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
+    """Return the routing with replicas added or removed so that there are ``replicas`` of them, not counting
+    relocations.
+    """
     primary, *others = (copy for copy in routing.copies if not copy.is_extra)
     extra = [copy for copy in routing.copies if copy.is_extra]
     if len(others) == replicas:
@@ -105,32 +121,38 @@ def _with_as_many(routing: ShardRouting, replicas: int, place: Placement) -> Sha
     if len(others) < replicas:
         added = [unassigned_copy("replica added")] * (replicas - len(others))
         return replace(routing, copies=(primary, *others, *added, *extra))
-    # Started ones stay, and of the others those that hold data.
+    # Keep started replicas first, then those that hold data.
     worth = {"started": 0, "initializing": 1, "unassigned": 2}
     kept = sorted(others, key=lambda copy: (worth[copy.state], copy.allocation_id not in routing.in_sync))[:replicas]
     if primary.node_id is None and any(copy.allocation_id for copy in others):
-        return routing  # One of them may have to become the primary first.
+        return routing  # One of the replicas may have to be promoted first.
     copies = (primary, *(copy for copy in others if any(copy is one for one in kept)), *extra)
     if not place.has_replica_range:
         return replace(routing, copies=copies, in_sync=_known(routing.in_sync, copies))
-    # A copy that goes because its node left stays in sync until the primary writes without it: it may be the last one.
+    # A copy that is removed because its node left stays in sync until the primary writes without it: it may be the last
+    # one.
     removed = {copy.allocation_id for copy in others if copy.node_id is not None and copy not in kept}
     return replace(routing, copies=copies, in_sync=tuple(name for name in routing.in_sync if name not in removed))
 
 
 def _with_sensible_moves(routing: ShardRouting) -> ShardRouting:
-    """Without copies that were to take the place of one that is not there any more."""
+    """Return the routing without relocation targets whose source copy is no longer started."""
     started = {copy.allocation_id for copy in routing.copies if copy.state == "started"}
     copies = tuple(copy for copy in routing.copies if not copy.replaces or copy.replaces in started)
     return routing if len(copies) == len(routing.copies) else replace(routing, copies=copies)
 
 
 def _known(in_sync: tuple[str, ...], copies: Sequence[ShardCopy]) -> tuple[str, ...]:
+    """Return the allocation ids of ``in_sync`` that belong to one of the copies."""
     names = {copy.allocation_id for copy in copies}
     return tuple(name for name in in_sync if name in names)
 
 
 def _with_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
+    """Return the routing with an unassigned primary replaced by an in-sync copy if one is available.
+
+    A shard that has never had data gets an empty primary.
+    """
     primary = routing.copies[0]
     if primary.node_id is not None:
         return routing
@@ -141,7 +163,7 @@ def _with_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
         if copy.state == "started" and place.has(copy.node_id):
             return _led_by(routing, copy, copy)
     for copy in complete:
-        # It may have just begun to follow the primary that is gone.
+        # The copy may have just begun to recover from the lost primary.
         node_id = copy.last_node_id if copy.node_id is None else copy.node_id
         if place.has(node_id) and copy.failed_attempts < place.retries_max:
             return _led_by(routing, copy, replace(copy, node_id=node_id, state="initializing", last_node_id=None))
@@ -149,7 +171,10 @@ def _with_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
 
 
 def _with_empty_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
-    """Nothing was ever acknowledged on this shard, so an empty copy loses nothing."""
+    """Assign a new, empty primary if a node is available.
+
+    The shard must never have acknowledged a write, so nothing is lost.
+    """
     copy = routing.copies[0]
     node_id = place.best(routing.copies, copy)
     if node_id is None or copy.failed_attempts >= place.retries_max:
@@ -191,7 +216,10 @@ def with_found_copy(routing: ShardRouting, allocation_id: str, *, node_id: str) 
 
 
 def with_forced_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: str, place: Placement) -> ShardRouting:
-    """The shard led by a copy that may lack acknowledged writes, or (None) by an empty one: what an operator asks for when nothing else is left."""
+    """Make a possibly stale copy the primary on the node, or a new empty copy if ``copy`` is None.
+
+    This may lose acknowledged writes. An operator requests it as a last resort.
+    """
     if copy is None:
         copy = routing.copies[0]
         name = place.new_id(routing)
@@ -205,7 +233,7 @@ def with_forced_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: 
 
 
 def _led_by(routing: ShardRouting, old: ShardCopy, new: ShardCopy) -> ShardRouting:
-    """``new`` takes the place of ``old`` and leads, under the next term."""
+    """Return the routing with the copy ``old`` replaced by ``new``, which becomes the primary under the next term."""
     others = [
         replace(copy, is_primary=False) if copy.is_primary else copy for copy in routing.copies if copy is not old
     ]
@@ -213,6 +241,7 @@ def _led_by(routing: ShardRouting, old: ShardCopy, new: ShardCopy) -> ShardRouti
 
 
 def _with_replica_nodes(routing: ShardRouting, place: Placement) -> ShardRouting:
+    """Assign nodes to the unassigned replicas where allowed, preferring the node that still has a replica's data."""
     if place.deciders.against_making(is_primary=False) is not None:
         return routing
     copies = list(routing.copies)
@@ -222,7 +251,7 @@ def _with_replica_nodes(routing: ShardRouting, place: Placement) -> ShardRouting
         taken = {other.node_id for other in copies}
         may_return = copy.failed_attempts < _SAME_NODE_ATTEMPTS and copy.last_node_id not in taken
         if copy.allocation_id and may_return and place.has(copy.last_node_id):
-            # It has most of its data, and is told the rest.
+            # The node has most of the data, and recovery sends the rest.
             copies[number] = replace(copy, node_id=copy.last_node_id, state="initializing", last_node_id=None)
         elif not (copy.reason == NODE_LEFT and copy.last_node_id is not None and not place.has(copy.last_node_id)):
             node_id = place.best(copies, copy)
@@ -239,24 +268,27 @@ def _is_other(one: ShardCopy, other: ShardCopy) -> bool:
 
 
 def with_started(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
-    """The copy is open, a replica complete. News of a copy that is not initializing under its term changes nothing."""
+    """Return the routing with the reported copy started and in sync.
+
+    The report is ignored unless the copy is initializing under the reported term.
+    """
     for place, copy in enumerate(routing.copies):
         if copy.allocation_id != started.allocation_id:
             continue
         if copy.state != "initializing" or routing.primary_term != started.primary_term:
             return routing
         if started.attempt not in (None, copy.attempt):
-            return routing  # It was struck off since, and has missed writes.
+            return routing  # The copy was marked stale since, and has missed writes.
         if copy.replaces:
             return _with_place_taken(routing, copy)
         changed = replace(copy, state="started", reason="", failed_attempts=0)
         copies = (*routing.copies[:place], changed, *routing.copies[place + 1 :])
         if copy.is_primary:
-            # A copy that used up its attempts trying to lead can be made anew of this one.
+            # A copy that used up its attempts to become primary can now be rebuilt from this one.
             copies = tuple(
                 replace(one, failed_attempts=min(one.failed_attempts, _SAME_NODE_ATTEMPTS)) for one in copies
             )
-        # Names without a copy are of nodes that were not waited for; there are enough complete ones without them.
+        # Ids without a copy belong to nodes that are no longer waited for; enough in-sync copies remain.
         in_sync = _known(routing.in_sync, copies)
         if started.allocation_id not in in_sync:
             in_sync = (*in_sync, started.allocation_id)
@@ -265,7 +297,7 @@ def with_started(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
 
 
 def _with_place_taken(routing: ShardRouting, new: ShardCopy) -> ShardRouting:
-    """The new copy is complete and takes the place of the one that it was made for."""
+    """Finish a relocation: start the in-sync target copy ``new`` and let it replace its source."""
     (old,) = (copy for copy in routing.copies if copy.allocation_id == new.replaces)
     others = [copy for copy in routing.copies if copy is not new and copy is not old]
     started = replace(new, state="started", reason="", replaces="")
@@ -277,9 +309,11 @@ def _with_place_taken(routing: ShardRouting, new: ShardCopy) -> ShardRouting:
 
 
 def with_successor(routing: ShardRouting, successor: ShardCopy) -> ShardRouting:
-    """The shard led by another complete copy, while the node of the old primary is well.
+    """Promote the in-sync replica ``successor`` while the old primary's node is healthy, and mark the old primary as
+    leaving.
 
-    The old one may still be read: until its node says that it is not, the new one can confirm nothing that it lacks.
+    The old primary may still serve reads. Until its node reports that it has stopped, the new primary cannot
+    acknowledge a write that the old one lacks.
     """
     old = routing.copies[0]
     others = [copy for copy in routing.copies[1:] if copy is not successor]
@@ -292,7 +326,7 @@ def with_successor(routing: ShardRouting, successor: ShardCopy) -> ShardRouting:
 
 
 def with_move(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Placement) -> ShardRouting:
-    """The shard with another copy on this node, which takes the place of ``copy`` once it is complete."""
+    """Start a relocation: add an initializing copy on the node, which replaces ``copy`` once it is in sync."""
     assert copy.state == "started"
     new = ShardCopy(
         allocation_id=place.new_id(routing),
@@ -305,7 +339,10 @@ def with_move(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Place
 
 
 def with_failed(routing: ShardRouting, allocation_id: str, *, term: int, reason: str) -> ShardRouting:
-    """Its node cannot use the copy."""
+    """Return the routing with a failed copy unassigned, or removed if it was an extra copy of a relocation.
+
+    The failure is ignored if ``term`` is not the current primary term.
+    """
     if routing.primary_term != term:
         return routing
     failed = next((copy for copy in routing.copies if copy.allocation_id == allocation_id), None)
@@ -318,6 +355,7 @@ def with_failed(routing: ShardRouting, allocation_id: str, *, term: int, reason:
 
 
 def _without_node(copy: ShardCopy, reason: str) -> ShardCopy:
+    """Return the copy as unassigned, with one more failed attempt recorded."""
     return replace(
         copy,
         node_id=None,
@@ -330,7 +368,10 @@ def _without_node(copy: ShardCopy, reason: str) -> ShardCopy:
 
 
 def without_stale(routing: ShardRouting, stale: CopyStale) -> ShardRouting:
-    """The shard whose primary acknowledges writes without this copy from now on. Raises VersionConflict: it is not the primary."""
+    """Fail a stale copy and remove it from the in-sync set, so that the primary can acknowledge writes without it.
+
+    Raise VersionConflict if the requester is no longer the primary.
+    """
     primary = routing.copies[0]
     if routing.primary_term != stale.primary_term or primary.allocation_id != stale.primary_allocation_id:
         raise VersionConflict(f"{stale.primary_allocation_id} is no longer the primary of shard {routing.shard}")
@@ -341,7 +382,7 @@ def without_stale(routing: ShardRouting, stale: CopyStale) -> ShardRouting:
 
 
 def not_waiting(routing: ShardRouting, node_ids: Collection[str]) -> ShardRouting:
-    """The shard that does not wait for its replicas on these nodes any more."""
+    """Stop waiting for these nodes to return, so that the shard's replicas on them can be allocated elsewhere."""
     copies = tuple(
         replace(copy, last_node_id=None)
         if not copy.is_primary and copy.node_id is None and copy.last_node_id in node_ids

@@ -1,10 +1,12 @@
-"""Deciders: whether a node may have a copy of a shard, and if not, why, in words.
+"""Decides whether a node may hold a shard copy, and explains why not.
 
-In: the cluster state: settings, nodes, full disks, and where the other copies are. Out: reasons against a node, none if it may have the
-copy. Allocation asks for the first reason, ``sys.allocations`` shows them all, so what happens and what is said are one.
-The settings are CrateDB's (``cluster.routing.allocation.…`` and the same per table).
+The deciders read the settings, nodes and full disks of the cluster state, and the locations of the shard's other
+copies. They yield the reasons against a node, or none if it may hold the copy. Allocation takes the first reason and
+``sys.allocations`` shows them all, so the explanation always matches the decision. The settings are CrateDB's
+(``cluster.routing.allocation.…`` and their per-table forms).
 
-``against_remaining`` is asked of copies that are where they are: what speaks against making a copy is not always worth moving one.
+``reasons_to_relocate`` applies to copies that are already assigned: a reason not to create a copy on a node does not
+always justify moving one away.
 """
 
 from __future__ import annotations
@@ -18,13 +20,16 @@ from cratepy.model.state import ClusterState, NodeInfo, ShardCopy
 from cratepy.records import dataclass
 
 _PREFIX: Final = "cluster.routing.allocation."
-#: What a filter may ask of a node besides its attributes.
+#: The node fields that a filter may test, in addition to custom attributes.
 _NODE_FIELDS: Final = {"_id": "id", "_name": "name", "_host": "host", "_ip": "host", "_publish_ip": "host"}
 
 
 @dataclass(frozen=True, slots=True)
 class _Filter:
-    """``include``, ``exclude`` or ``require`` one of these patterns in an attribute."""
+    """An allocation filter that matches a node attribute against patterns.
+
+    ``kind`` is ``include``, ``exclude`` or ``require``.
+    """
 
     kind: str
     attribute: str
@@ -42,6 +47,10 @@ class _Filter:
 
 
 def _filters(settings: Iterable[tuple[str, SettingValue]], prefix: str, scope: str) -> tuple[_Filter, ...]:
+    """Parse the allocation filters among the settings whose names start with ``prefix``.
+
+    ``scope`` labels them in messages.
+    """
     found = []
     for name, value in settings:
         kind, _, attribute = name.removeprefix(prefix).partition(".")
@@ -52,10 +61,13 @@ def _filters(settings: Iterable[tuple[str, SettingValue]], prefix: str, scope: s
 
 
 class Deciders:
-    """See the module. Of one cluster state."""
+    """The cluster-wide allocation rules of one cluster state."""
 
     def __init__(self, state: ClusterState, counts: Mapping[str, int]) -> None:
-        """``counts``: shard copies per node; may grow while copies are placed."""
+        """Read the rules from the state.
+
+        ``counts`` is the number of shard copies per node, and may grow as copies are assigned.
+        """
         self.nodes = state.nodes
         self.counts = counts
         settings = {**state.settings_persistent, **state.settings_transient}
@@ -72,21 +84,25 @@ class Deciders:
 
     @property
     def is_simple(self) -> bool:
-        """Whether nothing but copies of the same shard can speak against a node, and no setting of a table."""
+        """True if no cluster-wide rule applies, so that only a copy of the same shard or a table setting can rule out a
+        node.
+        """
         return not (self.filters or self.awareness or self.full_disks or self.retired or self.shards_max is not None)
 
     def of_table(self, definition: TableDefinition, in_table: Mapping[str, int]) -> TableDeciders:
-        """``in_table``: copies of the table per node."""
+        """Return the deciders for one table. ``in_table`` is the number of the table's copies on each node."""
         return TableDeciders(self, definition, in_table)
 
 
 def _count(value: SettingValue) -> int | None:
-    """A number of shards; -1 and unset: no limit."""
+    """Return a shard limit setting as an integer, or None (no limit) if it is unset or negative."""
     return None if value is None or int(value) < 0 else int(value)
 
 
 def _awareness(nodes: Mapping[str, NodeInfo], settings: Mapping[str, SettingValue]) -> dict[str, frozenset[str]]:
-    """Attribute → values over which copies are spread: those that data nodes have, and those that are forced."""
+    """Return, for each awareness attribute, the values to spread copies over: those of the data nodes and the forced
+    ones.
+    """
     names = str(settings.get("cluster.routing.allocation.awareness.attributes") or "")
     result = {}
     for name in filter(None, (part.strip() for part in names.split(","))):
@@ -98,7 +114,7 @@ def _awareness(nodes: Mapping[str, NodeInfo], settings: Mapping[str, SettingValu
 
 
 class TableDeciders:
-    """What is asked about the copies of one table."""
+    """The allocation rules for the shard copies of one table, combining cluster and table settings."""
 
     def __init__(self, cluster: Deciders, definition: TableDefinition, in_table: Mapping[str, int]) -> None:
         self._cluster = cluster
@@ -112,32 +128,44 @@ class TableDeciders:
         self.is_simple = cluster.is_simple and not self._filters and self._shards_max is None
 
     def against_making(self, *, is_primary: bool) -> str | None:
-        """Why no node at all gets a new copy, or None. A copy that has its data on a node may always come back as the primary."""
+        """Return the reason why ``routing.allocation.enable`` forbids a new primary or replica on every node, or None.
+
+        A copy that has its data on a node may always come back as the primary, regardless of this setting.
+        """
         allowed = ("all", "primaries", "new_primaries") if is_primary else ("all",)
         if self._enable in allowed:
             return None
         return f"[routing.allocation.enable] is [{self._enable}], so no new {'primary' if is_primary else 'replica'} is made"
 
     def may_move(self, copy: ShardCopy) -> bool:
-        """Whether copies like this one may be made elsewhere. A node that is taken out of service gives its copies away in any case."""
+        """Return True if ``routing.allocation.enable`` lets the copy be relocated.
+
+        A copy on a node being decommissioned always may.
+        """
         allowed = ("all", "primaries") if copy.is_primary else ("all",)
         return self._enable in allowed or copy.node_id in self._cluster.retired
 
     def allows(self, node_id: str, copies: Sequence[ShardCopy], moving: ShardCopy | None = None) -> bool:
-        """Whether the node may get a copy of the shard that has these. ``moving``: the one whose place it takes."""
+        """Return True if the node may get a copy of the shard whose current copies are ``copies``.
+
+        ``moving`` is the copy that the new one would replace, in a relocation.
+        """
         if self.is_simple:
             return all(copy.node_id != node_id for copy in copies)
         return next(self.against(node_id, copies, moving), None) is None
 
     def against(self, node_id: str, copies: Sequence[ShardCopy], moving: ShardCopy | None = None) -> Iterator[str]:
-        """Every reason why the node does not get a copy of the shard."""
+        """Yield every reason why the node may not get a copy of the shard.
+
+        ``moving`` is the copy being relocated, if any.
+        """
         cluster, node = self._cluster, self._cluster.nodes[node_id]
         if any(copy.node_id == node_id for copy in copies):
             yield "a copy of this shard is on the node already"
         if node_id in cluster.retired:
             yield "the node is being taken out of service"
         if node_id in cluster.full_disks:
-            # The first copy of an empty shard needs no space yet.
+            # The first copy of an empty shard needs no disk space yet.
             level = cluster.full_disks[node_id]
             if level != "low" or any(copy.allocation_id for copy in copies):
                 yield f"its disk is fuller than the {level} watermark"
@@ -149,12 +177,16 @@ class TableDeciders:
             yield f"it has [{self._shards_max}] shards of the table, as many as [routing.allocation.total_shards_per_node] allows"
 
     def _against_node(self, node: NodeInfo) -> Iterator[str]:
+        """Yield a reason for each allocation filter that rules out the node."""
         for filter_ in self._filters:
             if filter_.refuses(node):
                 yield f"the node does not match the {filter_}"
 
     def _against_zone(self, node: NodeInfo, copies: Sequence[ShardCopy], moving: ShardCopy | None) -> Iterator[str]:
-        """No value of an attribute has more than its share of the copies, rounded up."""
+        """Yield the reasons why shard allocation awareness rules out the node.
+
+        No value of an awareness attribute may hold more than its even share of the copies, rounded up.
+        """
         nodes = self._cluster.nodes
         wanted = sum(1 for copy in copies if not copy.is_extra)
         for name, values in self._cluster.awareness.items():
@@ -172,7 +204,7 @@ class TableDeciders:
                 yield f"[{name}={mine}] would have [{there}] copies of the shard; spread over [{len(values)}] values it gets [{most}]"
 
     def against_remaining(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> Iterator[str]:
-        """Every reason why a copy has to move away from its node."""
+        """Yield every reason why an assigned copy has to move off its node."""
         assert copy.node_id is not None
         cluster, node = self._cluster, self._cluster.nodes[copy.node_id]
         if node.id in cluster.retired and self.is_needed(copy, copies):
@@ -187,7 +219,9 @@ class TableDeciders:
             yield f"it has more than [{self._shards_max}] shards of the table"
 
     def is_needed(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> bool:
-        """Whether a node that is taken out of service has to give the copy away first: ``cluster.graceful_stop.min_availability``."""
+        """Return True if ``cluster.graceful_stop.min_availability`` requires the copy to be relocated before its node
+        is decommissioned.
+        """
         match self._cluster.availability:
             case "full":
                 return True
@@ -197,7 +231,11 @@ class TableDeciders:
                 return not any(other is not copy and other.state == "started" for other in copies)
 
     def shares_host(self, node_id: str, copies: Iterable[ShardCopy]) -> bool:
-        """Whether another copy is on the same machine: avoided as long as there are others."""
+        """Return True if one of the copies is on the same host as the node. Always False if all data nodes share one
+        host.
+
+        Allocation avoids such nodes as long as there are others.
+        """
         if not self._cluster.hosts_differ:
             return False
         nodes = self._cluster.nodes

@@ -1,10 +1,10 @@
-"""Differences between two cluster states: what a publication sends and what the state log appends.
+"""Computes and applies the diffs between cluster states that publications send and the state log appends.
 
-``diff(old, new)`` is small when the change is small, whatever the size of the state: new or changed nodes, definitions
-and single shard routings, and names of what is gone. ``patch(old, diff)`` gives ``new`` again, and refuses a state that
-is not the one the diff was made from; then the whole state is sent instead.
+``diff(old, new)`` is small when the change is small, whatever the size of the state. It holds new or changed nodes,
+definitions and individual shard routings, and the names of what was removed. ``patch(old, diff)`` rebuilds ``new``. It
+rejects any state other than the diff's base, in which case the full state is sent instead.
 
-States share what they have in common, so that unchanged parts are found by identity and cost no comparison.
+Successive states share their unchanged parts, so those are recognized by identity without being compared.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ T = TypeVar("T")
 
 
 class TableDiff(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A changed table: its definition if that changed, the routing of the shards that changed."""
+    """The changes to one table: its definition if that changed, and the routing of each shard that changed."""
 
     definition: TableDefinition | None = None
     routing: tuple[ShardRouting, ...] = ()
 
 
 class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What turns the state ``base`` (term, version) into the next one. Absent parts are unchanged."""
+    """The changes that turn the state ``base`` (term, version) into the next state. Absent fields are unchanged."""
 
     base: tuple[int, int]
     cluster_name: str
@@ -56,10 +56,10 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     settings_transient: dict[str, SettingValue] | None = None
     analyzers: dict[str, AnalyzerDefinition] = {}
     removed_analyzers: tuple[str, ...] = ()
-    #: How many of the last dropped tables are still remembered, and those after them.
+    #: The number of trailing entries of the old ``dropped`` list that are kept, and the entries appended to them.
     dropped_kept: int = 0
     dropped: tuple[str, ...] = ()
-    #: The same of the changes done last.
+    #: The same for ``done``, the list of recently applied changes.
     done_kept: int = 0
     done: tuple[DoneChange, ...] = ()
     full_disks: dict[str, str] | None = None
@@ -84,11 +84,11 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class BaseMismatch(Exception):
-    """A diff that was not made from this state."""
+    """Raised when a diff is applied to a state other than the one it was computed from."""
 
 
 def diff(old: ClusterState, new: ClusterState) -> StateDiff:
-    """What changed."""
+    """Return the diff that turns the state ``old`` into ``new``."""
     new_tables: dict[str, TableState] = {}
     changed_tables: dict[str, TableDiff] = {}
     if new.tables is not old.tables:
@@ -145,7 +145,10 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
 
 
 def patch(old: ClusterState, change: StateDiff) -> ClusterState:
-    """The state after the change. Raises BaseMismatch."""
+    """Apply a diff to a state and return the new state.
+
+    Raise BaseMismatch if the diff was computed from another state.
+    """
     base = (old.coordination.term, old.version)
     if base != change.base:
         raise BaseMismatch(f"the change is from term and version {change.base}, this state is {base}")
@@ -180,10 +183,10 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
 
 
 def _kept(old: tuple[T, ...], new: tuple[T, ...]) -> int:
-    """How many entries at the end of ``old`` are the beginning of ``new``, to which some were appended; 0 if it is no such pair."""
+    """Return the length of the suffix of ``old`` that is also a prefix of ``new``, or 0 if they do not overlap."""
     if old is new:
         return len(old)
-    # From the end: few are new, and no entry is there twice.
+    # Search from the end: few entries are new, and none occurs twice.
     kept = next((end for end in range(len(new), 0, -1) if new[end - 1] == old[-1]), 0) if old else 0
     return kept if old[len(old) - kept :] == new[:kept] else 0
 
@@ -196,7 +199,7 @@ def _table_diff(old: TableState, new: TableState) -> TableDiff:
 def _patched_tables(old: dict[str, TableState], change: StateDiff) -> dict[str, TableState]:
     if not (change.new_tables or change.changed_tables or change.removed_tables):
         return old
-    # A copy, always: the old state is still what this node shows until the new one is committed.
+    # Always copy: the old state stays visible on this node until the new one is committed.
     tables = dict(_patched(old, change.new_tables, change.removed_tables))
     for uuid, table_diff in change.changed_tables.items():
         table = tables[uuid]
@@ -208,6 +211,7 @@ def _patched_tables(old: dict[str, TableState], change: StateDiff) -> dict[str, 
 
 
 def _changed(old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
+    """Return the entries of ``new`` that are missing from ``old`` or have a different value there."""
     if old is new:
         return {}
     return {key: value for key, value in new.items() if old.get(key) is not value and old.get(key) != value}
@@ -218,11 +222,12 @@ def _removed(old: Mapping[str, Any], new: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _sorted(nodes: dict[str, NodeInfo]) -> dict[str, NodeInfo]:
-    """Nodes are in the order of their ids on every node, as the master has them."""
+    """Return the nodes ordered by id, so that every node has them in the same order as the master."""
     return {node_id: nodes[node_id] for node_id in sorted(nodes)}
 
 
 def _if_changed(old: T, new: T) -> T | None:
+    """Return ``new`` if it differs from ``old``, otherwise None."""
     return None if old is new or old == new else new
 
 

@@ -1,12 +1,13 @@
-"""Discovery: from seed addresses to connections with every node there is, and to the first voting configuration.
+"""Finds and connects to the other nodes, starting from seed addresses, and computes the first voting configuration.
 
-A node that has no master asks its seed hosts, the nodes of its last cluster state and every node it has heard of, who they
-are and whom they know; whoever is asked connects back. So a full mesh grows from one live address, and any member can be asked. Own, dead and foreign
-addresses do no harm: they answer nothing, or refuse the handshake, which is logged once per reason.
+A node without a master probes its seed hosts, the nodes of its last cluster state and every node it has learned of.
+Each replies with its identity and its peers, and connects back. A full mesh therefore grows from one live address, and
+any member can serve as a seed. The node's own address, dead addresses and those of other clusters are harmless: they do
+not reply, or they refuse the handshake, which is logged once per reason.
 
-Bootstrap happens once in the life of a cluster: the nodes named in ``cluster.initial_master_nodes`` become the first
-voting configuration as soon as they have found each other. After a while a majority of them is enough; the missing ones
-keep their place under a placeholder that nobody can vote for (CrateDB: ``ClusterBootstrapService``).
+Bootstrapping happens once in the life of a cluster. The nodes named in ``cluster.initial_master_nodes`` become the
+first voting configuration as soon as they have found each other. After a while a majority of them is enough, and the
+missing ones are represented by placeholders that cannot vote (CrateDB: ``ClusterBootstrapService``).
 """
 
 from __future__ import annotations
@@ -29,24 +30,26 @@ from cratepy.model.state import NodeInfo
 logger = logging.getLogger(__name__)
 
 PEERS_ACTION: Final = "cluster/peers"
-#: Between two questions to one address: the first; ``discovery.find_peers_interval`` is the longest.
+#: The first interval between two probes of an address. It backs off to ``discovery.find_peers_interval``.
 _ASK_FIRST_S: Final = 0.05
-#: So often a seed is asked by a node that needs nobody, if it does not answer.
+#: How many times a node that already has a master probes a seed that does not reply.
 _ASKS_IN_ANY_CASE: Final = 5
-#: How long a majority of the initial master nodes waits for the others.
+#: How long a majority of the initial master nodes waits for the rest.
 BOOTSTRAP_PATIENCE_S: Final = 1.0
 PLACEHOLDER: Final = "{bootstrap-placeholder}-"
 
 
 class PeersRequest(msgspec.Struct, frozen=True):
-    """Who asks, so that the node asked can connect back; the cluster it belongs to for ever, if to any."""
+    """A discovery probe. It identifies the sender, so that the receiver can connect back, and the sender's cluster, if
+    it has one.
+    """
 
     node: NodeInfo
     cluster_uuid: str = ""
 
 
 class PeersReply(msgspec.Struct, frozen=True):
-    """The node asked and all it is connected to."""
+    """The reply to a discovery probe: the replying node and all nodes that it is connected to."""
 
     nodes: tuple[NodeInfo, ...]
     master_id: str | None
@@ -54,7 +57,9 @@ class PeersReply(msgspec.Struct, frozen=True):
 
 
 def names_node(entry: str, node: NodeInfo) -> bool:
-    """Whether an entry of ``cluster.initial_master_nodes`` means this node: its name, or its transport address."""
+    """Return True if an entry of ``cluster.initial_master_nodes`` refers to the node, by name or by
+    transport address.
+    """
     if entry == node.name:
         return True
     try:
@@ -67,9 +72,9 @@ def names_node(entry: str, node: NodeInfo) -> bool:
 def bootstrap_config(
     initial: Sequence[str], *, me: NodeInfo, known: Iterable[NodeInfo], is_patient: bool
 ) -> tuple[str, ...] | None:
-    """The first voting configuration, or None while it must wait (always on nodes that are not named themselves).
+    """Return the first voting configuration, or None if this node must keep waiting or is not itself among ``initial``.
 
-    ``is_patient``: wait for all named nodes; else a majority is enough.
+    With ``wait_for_all``, every node named in ``initial`` must be known; otherwise a majority is enough.
     """
     nodes = [me, *(node for node in known if node.id != me.id and node.is_master_eligible)]
     found: dict[str, str] = {}
@@ -87,7 +92,7 @@ def bootstrap_config(
 
 
 class Discovery:
-    """Finds nodes while there is no master; costs nothing while there is one."""
+    """Searches for other nodes while there is no master, and stays idle while there is one."""
 
     def __init__(
         self,
@@ -111,26 +116,26 @@ class Discovery:
         self._request_timeout_s = request_timeout_s
         self._searching = trio.Event()
         self._asked: set[Address] = set()
-        #: What the seed providers said last.
+        #: The latest addresses from the seed providers.
         self._wanted: set[Address] = set()
         self._refusals: dict[Address, str] = {}
-        #: Why addresses gave no answer when they were asked last.
+        #: The reason why each address failed its last probe.
         self._failures: dict[Address, str] = {}
         self._nursery: trio.Nursery | None = None
-        #: Nodes heard of, by id.
+        #: The discovered nodes, by id.
         self.known: dict[str, NodeInfo] = {}
-        #: The cluster that a node asked belongs to; empty while none has been found.
+        #: The uuid of the cluster that a probed node belongs to; empty until one is found.
         self.found_cluster = ""
         transport.register(PEERS_ACTION, PeersRequest, self._on_peers_request)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Ask seeds and known nodes whenever there is no master, until cancelled."""
+        """Probe the seeds and known nodes whenever there is no master, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._tell_why_alone)
             task_status.started()
             while True:
-                # Whoever was a member when this node stopped, or when it lost its master, can tell it as well as a seed.
+                # Nodes that were members when this node stopped or lost its master are as good as seeds.
                 for node in self.known.values():
                     self._ask_from_now_on((node.host, node.transport_port))
                 found = await self._seeds.addresses()
@@ -141,7 +146,7 @@ class Discovery:
                 await self._searching.wait()
 
     async def _tell_why_alone(self) -> None:
-        """As long as no master is found: say now and then what was."""
+        """Periodically log what discovery has found for as long as no master is known."""
         while True:
             await self._searching.wait()
             await trio.sleep(limits.NO_MASTER_TOLD_S)
@@ -149,7 +154,10 @@ class Discovery:
                 logger.warning("no master is known yet: %s", self._situation())
 
     def _missing_votes(self) -> str:
-        """Whom an election waits for, if it is not for a node that was not found yet."""
+        """Describe the voters that are missing for an election quorum.
+
+        Return an empty string if none are needed or known.
+        """
         voters = sorted(self._voters())
         there = [voter for voter in voters if voter == self._me.id or self._transport.connected(voter)]
         needed = len(voters) // 2 + 1
@@ -161,6 +169,7 @@ class Discovery:
         return f"a master needs {needed} of the {len(voters)} voters of the last cluster state, {len(there)} are here; away: {', '.join(names)}"
 
     def _situation(self) -> str:
+        """Describe the connected nodes, the failed addresses and the missing voters, for the log."""
         there = sorted(node.name for node in self.known.values() if self._transport.connected(node.id))
         failed = [f"{host}:{port} ({reason})" for (host, port), reason in sorted(self._failures.items())]
         if len(failed) > limits.NO_MASTER_TOLD_MAX:
@@ -174,7 +183,7 @@ class Discovery:
         return "; ".join(part for part in parts if part)
 
     def search(self, is_searching: bool) -> None:
-        """Begin or stop to ask."""
+        """Start or stop probing for other nodes."""
         if is_searching:
             self._searching.set()
             self._transport.retry_now()
@@ -182,7 +191,7 @@ class Discovery:
             self._searching = trio.Event()
 
     def learn(self, node: NodeInfo) -> None:
-        """There is such a node: keep a connection to it, and remember it."""
+        """Remember a discovered node, keep a connection to it and probe it for further peers."""
         if node.id == self._me.id:
             return
         address = (node.host, node.transport_port)
@@ -194,10 +203,10 @@ class Discovery:
             self._ask_from_now_on(address)
 
     def keep_only(self, members: Iterable[NodeInfo], removed: Iterable[NodeInfo] = ()) -> None:
-        """A state was applied: its nodes are the peers, and those found since that are connected.
+        """Reduce the peers to the members of a newly applied state and any other discovered nodes that are connected.
 
-        Connections to nodes that it has ``removed`` are closed, although they may look well: who waits for an answer of a node that is
-        silent would wait for long.
+        Connections to the nodes that the state has ``removed`` are closed even if they look healthy. Otherwise requests
+        to a silent node would wait for a long time.
         """
         silent = {node.id for node in removed if self._transport.peer_ephemeral_id(node.id) == node.ephemeral_id}
         nodes = {node.id: node for node in members if node.id != self._me.id}
@@ -215,14 +224,16 @@ class Discovery:
         return PeersReply((self._me, *nodes), self._master_id(), self._cluster_uuid())
 
     def _ask_from_now_on(self, address: Address) -> None:
+        """Start a task that probes the address, unless it has one, is this node's own, or the peer limit is reached."""
         if self._nursery is not None and address not in self._asked and len(self._asked) < limits.DISCOVERY_PEERS_MAX:
             if address != (self._me.host, self._me.transport_port):
                 self._asked.add(address)
                 self._nursery.start_soon(self._ask_again_and_again, address)
 
     async def _ask_again_and_again(self, address: Address) -> None:
+        """Probe the address with back-off while it belongs to a seed or a known node. Pause while there is a master."""
         wait_s = _ASK_FIRST_S
-        # A node with a cluster of its own asks, too, until it has heard once: it may be meant for another.
+        # A node that formed its own cluster also probes until it gets a reply: it may have been meant to join another.
         asks_in_any_case = _ASKS_IN_ANY_CASE
         while self._is_wanted(address):
             is_heard = await self._ask(address)
@@ -241,7 +252,10 @@ class Discovery:
         )
 
     async def _ask(self, address: Address) -> bool:
-        """Whether there was an answer."""
+        """Send one discovery probe to the address and record the nodes in the reply.
+
+        Return True if it replied, even with a refusal.
+        """
         try:
             node_id = await self._transport.connect(address)
             reply = await self._transport.request(
@@ -261,7 +275,7 @@ class Discovery:
             return False
         except (OSError, PeerUnavailable, RequestTimeout) as error:
             self._failures[address] = _reason(error)
-            return False  # Not there (yet): asked again soon.
+            return False  # Not up yet; it is probed again soon.
         except CrateError as error:
             logger.warning("seed %s:%d: %s", *address, error)
             return True
@@ -281,13 +295,16 @@ class Discovery:
         return True
 
     def _complain(self, address: Address, reason: str) -> None:
+        """Log a warning about an address, unless the previous warning about it had the same reason."""
         if self._refusals.get(address) != reason:
             self._refusals[address] = reason
             logger.warning("seed %s:%d: %s", *address, reason)
 
 
 def _reason(error: Exception) -> str:
-    """What the operating system says, which trio wraps when it has tried all addresses of a host."""
+    """Return the operating system's message for a connection error, which trio wraps after trying all addresses of a
+    host.
+    """
     cause = error.__cause__
     if isinstance(cause, BaseExceptionGroup) and cause.exceptions:
         cause = cause.exceptions[0]

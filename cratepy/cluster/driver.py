@@ -1,11 +1,11 @@
-"""The driver: hosts the coordination core on trio. It persists, then sends, then applies, and decides nothing.
+"""Runs the coordinator state machine on trio. The driver persists, sends and applies, but makes no decisions.
 
-Whoever brings an event feeds the core: messages from the transport, broken connections, timers, submitted commands. Its
-effects are performed in order; a :class:`Persist` runs on a thread of its own (:mod:`cratepy.cluster.saving`) and is waited
-for before anything after it, also before the next event. A failed write of the state ends the node (its outcome is unknown, and a
-restart finds out); a full disk is waited for.
+The task that posts an event (a message, a broken connection, a timer, a submitted command) also steps the coordinator.
+The resulting effects are performed in order. A :class:`Persist` runs on a dedicated thread
+(:mod:`cratepy.cluster.saving`) and must finish before any later effect or event. A failed write stops the node, because
+its outcome is unknown until a restart. A write to a full disk is retried.
 
-States travel as differences to the state before them; a node that has another one asks for the whole.
+States are published as diffs against the previous state. A node that has a different state requests the full one.
 """
 
 from __future__ import annotations
@@ -65,20 +65,20 @@ LEAVE_ACTION: Final = "cluster/leave"
 
 
 class PublishDiff(msgspec.Struct, frozen=True, tag_field="$", tag="publish_diff"):
-    """A :class:`Publish` for a node that has the state before."""
+    """A :class:`Publish` sent as a diff, for a node that has the previous state."""
 
     diff: StateDiff
 
 
 class SendWhole(msgspec.Struct, frozen=True, tag_field="$", tag="send_whole"):
-    """The difference fits no state here: send the whole."""
+    """A request for the full state, from a node that cannot apply the published diff."""
 
     term: int
     version: int
 
 
 class Goodbye(msgspec.Struct, frozen=True):
-    """The node stops."""
+    """Notifies the master that the sending node is shutting down."""
 
 
 Packet = Message | PublishDiff | SendWhole
@@ -86,14 +86,16 @@ Packet = Message | PublishDiff | SendWhole
 
 @dataclass(frozen=True, slots=True)
 class Arrived:
-    """A packet as it came; it becomes an event when its turn comes, because only then the state before it is known."""
+    """A queued packet. It is converted to an event only when it is dequeued, because a diff's base state is not known
+    before.
+    """
 
     source: str
     packet: Packet
 
 
 class Saver(Protocol):
-    """:class:`cratepy.cluster.saving.StateSaver`."""
+    """The interface of :class:`cratepy.cluster.saving.StateSaver` that the driver uses."""
 
     @property
     def state(self) -> ClusterState: ...
@@ -102,7 +104,7 @@ class Saver(Protocol):
 
 
 class Driver:
-    """Runs one :class:`Coordinator`. Callbacks are called on the trio thread, in the order of the effects."""
+    """Runs one :class:`Coordinator`. The callbacks are called on the event loop, in the order of the effects."""
 
     def __init__(
         self,
@@ -117,7 +119,10 @@ class Driver:
         learn: Callable[[NodeInfo], None],
         monotonic: Callable[[], float] = trio.current_time,
     ) -> None:
-        """``monotonic``: the time that the lease is told in, on any thread."""
+        """Register the coordination actions with the transport.
+
+        ``monotonic`` is the lease's clock, which any thread may read.
+        """
         self._core = core
         self._saver = saver
         self._transport = transport
@@ -128,29 +133,29 @@ class Driver:
         self._learn = learn
         self._monotonic = monotonic
         self.lease = Lease(core.me.id)
-        #: Set, and replaced, when the lease may have changed.
+        #: Set and replaced whenever the lease may have changed.
         self.lease_changed = trio.Event()
-        #: A state of the master that it follows was applied: before that, others may have its shards.
+        #: True once a state from the current master is applied. Until then, other nodes may own this node's shards.
         self._is_current = False
         self._events: deque[Event | Arrived] = deque()
-        #: What the core wants done, in order; empty unless a write is waited for.
+        #: The effects still to perform, in order. Empty unless a write is in progress.
         self._effects: deque[Effect] = deque()
         self._is_stopped = True
         self._is_advancing = False
         self._is_saving = False
         self._failure: Exception | None = None
-        #: When ``run`` looks by itself.
+        #: The cancel scope whose deadline wakes ``run``.
         self._alarm = trio.CancelScope()
-        #: What a full disk had no space for, and when it is tried again.
+        #: The term and state that did not fit on a full disk, and the time of the next attempt.
         self._refused: tuple[int, ClusterState] | None = None
         self._retry_at = 0.0
         self._is_told_full = False
-        #: The state that was made or heard of last, until it is saved, and the difference it came from.
+        #: The state most recently published or received, and its diff, kept until the state is saved.
         self._change: tuple[ClusterState, StateDiff] | None = None
         self._timers: list[tuple[float, int, str]] = []
-        #: Packets of nodes this one has no connection to yet: it could not answer, so they wait until it can.
+        #: Packets from nodes that this node is not yet connected to. They wait until it can reply.
         self._held: dict[str, list[Arrived]] = {}
-        # One publication goes to many nodes: it is computed once.
+        # A publication goes to many nodes, so its diff is computed once and cached.
         self._packed: tuple[Publish, PublishDiff] | None = None
         packet_type: Any = Packet
         transport.register(ACTION, packet_type, self._on_packet)
@@ -161,7 +166,10 @@ class Driver:
     # --- events ------------------------------------------------------------------------------------------------------
 
     def post(self, event: Event | Arrived) -> None:
-        """Queue an event. Messages are dropped when the queue is full, as a network would."""
+        """Queue an event and process it immediately if possible.
+
+        Packets are dropped if the queue is full, as on a network.
+        """
         if len(self._events) >= limits.COORDINATION_QUEUE_MAX and isinstance(event, Arrived):
             return
         self._events.append(event)
@@ -191,6 +199,7 @@ class Driver:
         self._transport.retry_now()
 
     def _is_living_twin(self, node: NodeInfo) -> bool:
+        """Return True if a different process with the same node id is a cluster member and still connected."""
         known = self._core.kernel.accepted.nodes.get(node.id)
         return (
             known is not None
@@ -215,7 +224,10 @@ class Driver:
     # --- the loop ----------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Feed the core until cancelled. Raises OSError if the state could not be written."""
+        """Run the coordinator's timers and state writes until cancelled.
+
+        Raise OSError if the state cannot be persisted.
+        """
         async with trio.open_nursery() as nursery:
             await nursery.start(self._saver.run)
             self._effects.extend(self._core.start())
@@ -234,9 +246,11 @@ class Driver:
         raise self._failure
 
     def _advance(self) -> None:
-        """Feed the core what there is, until there is nothing more or a write must be waited for.
+        """Perform pending effects and feed queued events to the coordinator, until none are left or a write is in
+        progress.
 
-        Called by whoever brings an event, so that nothing waits for a task to have its turn; what is posted meanwhile is fed, too.
+        It is called directly by the code that posts an event, which avoids a task switch. Events posted meanwhile are
+        processed too.
         """
         if self._is_stopped or self._is_advancing or self._is_saving:
             return
@@ -250,20 +264,21 @@ class Driver:
                 if event is None:
                     break
                 self._effects.extend(self._core.step(event, trio.current_time()))
-        except Exception as error:  # whoever brought the event has no part in it: it is ``run``'s
+        except Exception as error:  # the error is not the caller's; ``run`` raises it
             self._fail(error)
         finally:
             self._is_advancing = False
             self._set_alarm()
 
     def _fail(self, error: Exception) -> None:
+        """Stop processing events and make ``run`` raise the error."""
         self._is_stopped = True
         self._failure = error
         self._set_alarm()
 
     @property
     def _wake_at(self) -> float:
-        """When ``run`` has to do something by itself."""
+        """The time at which ``run`` must next wake up."""
         if self._failure is not None or (self._effects and not self._is_saving):
             return -math.inf
         if self._is_saving:
@@ -275,6 +290,7 @@ class Driver:
             self._alarm.deadline = wake_at
 
     def _next_event(self) -> Event | None:
+        """Dequeue the next event, giving due timers priority. Return None if there is none."""
         while True:
             if self._timers and self._timers[0][0] <= trio.current_time():
                 _, generation, name = heapq.heappop(self._timers)
@@ -314,7 +330,7 @@ class Driver:
     # --- writing -----------------------------------------------------------------------------------------------------
 
     def _save(self, term: int, state: ClusterState) -> None:
-        """Begin to make it durable; until it is nothing else is done."""
+        """Start persisting the term and state. No other effect or event is processed until they are durable."""
         self._is_saving, self._refused = True, None
         known, self._change = self._change, None
         change = known[1] if known is not None and known[0] is state else None
@@ -323,7 +339,11 @@ class Driver:
             self._on_new_tables(change.new_tables.values(), state.version)
 
     def _on_saved(self, term: int, state: ClusterState, failure: Exception | None) -> None:
-        """On a full disk it is tried again until there is space; to the others this node is silent."""
+        """Handle the result of a state write: resume on success, retry later if the disk is full, and otherwise stop
+        the node.
+
+        While it waits for disk space, this node appears silent to the others.
+        """
         if isinstance(failure, StateLogFull):
             if not self._is_told_full:
                 self._is_told_full = True
@@ -338,8 +358,7 @@ class Driver:
         if failure is not None:
             if isinstance(failure, OSError):
                 logger.critical(
-                    "the cluster state could not be made durable, and nobody knows how much of it the disk has (%s): this node stops. "
-                    "Started again, with a disk that is well, it reads what is there and goes on",
+                    "the cluster state could not be made durable, and it is unknown how much of it reached the disk (%s): this node stops. When restarted with a healthy disk, it continues from the state that was saved",
                     failure,
                 )
             self._fail(failure)
@@ -367,7 +386,10 @@ class Driver:
             self.post(Disconnected(target))
 
     def _pack(self, message: Publish) -> Packet:
-        """The difference to the state saved last, which is the one before as long as the new one is not saved."""
+        """Return the publication as a diff against the last saved state, or unchanged if that state is not its base.
+
+        The last saved state is the base for as long as the new state has not been saved.
+        """
         before = self._saver.state
         if (before.coordination.term, before.version) != message.base:
             return message
@@ -377,6 +399,11 @@ class Driver:
         return self._packed[1]
 
     def _unpack(self, arrived: Arrived) -> Received | None:
+        """Convert a packet to a coordinator event, expanding a diff into the full state.
+
+        Return None if the packet is a request for the full state, or a diff that does not apply; both are answered
+        here.
+        """
         match arrived.packet:
             case PublishDiff(change):
                 try:
@@ -397,6 +424,7 @@ class Driver:
                 return Received(arrived.source, message)
 
     def _note_answer(self, source: str, message: Message) -> None:
+        """Update the lease if the message confirms or denies that the sender still recognizes this node."""
         match message:
             case LeaderCheckAnswer(is_ok=True) | Commit():
                 self.lease.hear(source, age_s=message.age_s)

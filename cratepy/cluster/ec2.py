@@ -1,9 +1,11 @@
-"""Seed addresses from EC2: the running instances of the account, filtered as CrateDB filters them.
+"""Lists seed addresses from the account's running EC2 instances, filtered as CrateDB filters them.
 
-In: the settings below ``discovery.ec2.``: ``access_key``, ``secret_key``, ``endpoint``, ``region``, ``groups``,
-``any_group``, ``host_type`` (``private_ip``, ``public_ip``, ``private_dns``, ``public_dns``), ``availability_zones``,
-``tag.<name>``. Out: addresses at the default transport port. Needs the extra ``cratepy[ec2]`` (botocore, which signs the
-requests and takes credentials from where AWS puts them). Synchronous: for a worker thread.
+It reads these settings under ``discovery.ec2.``: ``access_key``, ``secret_key``, ``endpoint``, ``region``, ``groups``,
+``any_group``, ``host_type`` (``private_ip``, ``public_ip``, ``private_dns``, ``public_dns``), ``availability_zones``
+and ``tag.<name>``. The addresses have the default transport port.
+
+It needs the extra ``cratepy[ec2]`` (botocore, which signs the requests and finds credentials in the usual AWS
+locations). The calls block, so run them on a worker thread.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ _DEFAULT_REGION: Final = "us-east-1"
 
 
 def instances(settings: Mapping[str, Any]) -> Sequence[Address]:
-    """The addresses of the matching instances. Raises SeedError."""
+    """Query EC2 and return the addresses of the instances that match the settings. Raise SeedError on failure."""
     try:
         import botocore.config
         import botocore.exceptions
@@ -74,6 +76,9 @@ def _filters(settings: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def _is_in_groups(instance: Mapping[str, Any], settings: Mapping[str, Any]) -> bool:
+    """Return True if the instance is in any of the configured security groups, or in all of them if ``any_group`` is
+    false.
+    """
     wanted = set(_names(settings.get("groups", "")))
     has = {group.get(key) for group in instance.get("SecurityGroups", ()) for key in ("GroupName", "GroupId")}
     if str(settings.get("any_group", "true")).lower() == "true":
@@ -82,5 +87,6 @@ def _is_in_groups(instance: Mapping[str, Any], settings: Mapping[str, Any]) -> b
 
 
 def _names(value: Any) -> Iterator[str]:
+    """Return the non-empty, stripped items of a list or a comma-separated string."""
     parts = value if isinstance(value, list) else str(value).split(",")
     return (text for text in (str(part).strip() for part in parts) if text)

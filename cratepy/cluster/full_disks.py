@@ -1,7 +1,8 @@
-"""What follows from full disks: tables with shards on a disk that is about to be full take no more rows until there is room.
+"""Blocks writes to tables that have shards on a nearly full disk, and unblocks them when there is space again.
 
-In: what a node says of its disk. Out: the next state. New copies avoid such nodes (:mod:`cratepy.cluster.deciders`), and copies leave
-them (:mod:`cratepy.cluster.balance`); here is the last resort, the block ``blocks.read_only_allow_delete`` of CrateDB, and its release.
+Nodes report which disk watermark they exceed. New copies avoid such nodes (:mod:`cratepy.cluster.deciders`), and
+existing copies move off them (:mod:`cratepy.cluster.balance`). This module is the last resort: it sets and releases
+CrateDB's ``blocks.read_only_allow_delete``.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ _FLOOD: Final = "flood_stage"
 
 
 def note_disk(state: ClusterState, node_id: str, level: str) -> ClusterState:
-    """The node's disk is above this watermark now, or above none."""
+    """Record the watermark that the node's disk exceeds (``level`` is empty for none), and set or release table blocks
+    to match.
+    """
     before = state.full_disks.get(node_id, "")
     if node_id not in state.nodes or level == before:
         return state
@@ -30,7 +33,10 @@ def note_disk(state: ClusterState, node_id: str, level: str) -> ClusterState:
 
 
 def forget_former_members(state: ClusterState) -> ClusterState:
-    """The disks of nodes that have left block nothing any more. If such a node comes back, it says how full its disk is by then."""
+    """Forget the disk levels of nodes that have left, and release the table blocks they caused.
+
+    A returning node reports its level again.
+    """
     disks = {node_id: level for node_id, level in state.full_disks.items() if node_id in state.nodes}
     if len(disks) == len(state.full_disks):
         return state
@@ -38,7 +44,7 @@ def forget_former_members(state: ClusterState) -> ClusterState:
 
 
 def release_moved(before: ClusterState, after: ClusterState) -> ClusterState:
-    """Tables whose last copy has left the full disks between the two states take rows again."""
+    """Release the block of each table whose last copy has moved off the full disks between the two states."""
     if not after.full_disks or after.tables is before.tables:
         return after
     moved = [
@@ -50,7 +56,7 @@ def release_moved(before: ClusterState, after: ClusterState) -> ClusterState:
 
 
 def _with_blocks(state: ClusterState, node_id: str) -> ClusterState:
-    """Tables with shards on the node take no more rows."""
+    """Set the full-disk block on every table that has a shard copy on the node."""
     blocked = {
         uuid: _changed(table, {**table.definition.settings, FULL_DISK_BLOCK: True})
         for uuid, table in state.tables.items()
@@ -60,7 +66,7 @@ def _with_blocks(state: ClusterState, node_id: str) -> ClusterState:
 
 
 def _without_blocks(state: ClusterState, uuids: Iterable[str]) -> ClusterState:
-    """These tables take rows again if there is room on all their nodes."""
+    """Release the full-disk block of each of these tables whose nodes all have enough disk space."""
     released = {
         uuid: _changed(table, {k: v for k, v in table.definition.settings.items() if k != FULL_DISK_BLOCK})
         for uuid in uuids
@@ -70,7 +76,7 @@ def _without_blocks(state: ClusterState, uuids: Iterable[str]) -> ClusterState:
 
 
 def _lacks_room(state: ClusterState, table: TableState) -> bool:
-    """A few free bytes are no room: a disk has to be below the high watermark."""
+    """Return True if a copy of the table is on a node whose disk is above the high watermark."""
     return any(state.full_disks.get(node_id) in ("high", _FLOOD) for node_id in _nodes_of(table))
 
 
@@ -83,6 +89,7 @@ def _nodes_of(table: TableState) -> set[str]:
 
 
 def _changed(table: TableState, settings: dict[str, SettingValue]) -> TableState:
+    """Return the table with these settings and the next definition version."""
     definition = table.definition
     return replace(
         table, definition=replace(definition, settings=dict(sorted(settings.items())), version=definition.version + 1)

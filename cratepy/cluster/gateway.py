@@ -1,7 +1,7 @@
-"""After a full restart nodes come back one after the other: how many to wait for before lost copies are made elsewhere.
+"""Decides how long to wait for nodes after a full cluster restart before their shard copies are rebuilt elsewhere.
 
-In: the settings ``gateway.*`` and the nodes there are. Out: whether copies whose nodes are not back may be given up. Shards open as
-soon as their nodes have joined, whatever is said here: none of them could lack an acknowledged row.
+The decision depends on the ``gateway.*`` settings and the nodes that have joined. It does not delay opening shards:
+they open as soon as their nodes join, because none of them can lack an acknowledged write.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Final
 from cratepy.model.state import NodeInfo
 from cratepy.records import dataclass
 
-#: Waited for the nodes that are expected if ``gateway.recover_after_time`` does not say how long; CrateDB's default.
+#: How long to wait for the expected nodes if ``gateway.recover_after_time`` is not set. This is CrateDB's default.
 EXPECTED_NODES_WAIT_S: Final = 300.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewayOptions:
-    """Fields have the settings' names; None is not set."""
+    """The ``gateway.*`` settings. None means that a setting is not set."""
 
     expected_data_nodes: int | None = None
     expected_nodes: int | None = None
@@ -28,7 +28,7 @@ class GatewayOptions:
 
 
 class Gateway:
-    """See the module. Once open it stays open."""
+    """Tracks whether the wait for nodes after a full restart is over. Once open, the gateway stays open."""
 
     def __init__(self, options: GatewayOptions) -> None:
         self._options = options
@@ -36,11 +36,13 @@ class Gateway:
         self._is_open = False
 
     def open(self) -> None:
-        """The cluster was running before: there is nobody to wait for."""
+        """End the wait immediately. This is used when the cluster was already running."""
         self._is_open = True
 
     def is_open(self, nodes: Collection[NodeInfo], now: float) -> bool:
-        """Whether those who are not among the nodes have had their time."""
+        """Return True if the wait for missing nodes is over, because the expected nodes have joined or
+        the time is up.
+        """
         options = self._options
         data_nodes = sum(1 for node in nodes if node.is_data)
         expected = ((options.expected_data_nodes, data_nodes), (options.expected_nodes, len(nodes)))

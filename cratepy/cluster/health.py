@@ -1,10 +1,11 @@
-"""Whether this node's disk is fit for a master: a small durable write now and then, and how long it takes.
+"""Checks whether this node's disk is healthy enough for a master, by timing a small durable write at intervals.
 
-In: the node's directory. Out: calls with what is wrong, None when all is well. A master waits for its disk in every
-publication, so a disk that hangs or fails must not be the master's; the coordination core hands over and takes no part in
-elections until the disk is well again. Source: Elasticsearch's ``FsHealthService`` (``monitor.fs.health``), with a shorter
-interval, because a probe of a few bytes costs nothing. A full disk is no failing one: it answers, and who writes rows is
-told that it is full; a lone node would only lose its master over it.
+A master waits for its disk in every publication, so a node whose disk hangs or fails must not be master. The
+coordinator steps down and stays out of elections until the disk recovers. This follows Elasticsearch's
+``FsHealthService`` (``monitor.fs.health``), with a shorter interval because a probe of a few bytes is cheap.
+
+A full disk does not count as unhealthy. It still responds, writers get a disk-full error, and a single node would only
+lose its master.
 """
 
 from __future__ import annotations
@@ -18,16 +19,19 @@ import trio
 
 from cratepy.storage.filesystem import FileSystem, RealFileSystem
 
-#: Between two probes, and how long one may take.
+#: The interval between probes, and the time that one probe may take.
 PROBE_INTERVAL_S: Final = 5.0
 PROBE_TIMEOUT_S: Final = 5.0
 _NAME: Final = "health.tmp"
-#: No failures of the disk: it is full, or the process or the system can open no more files.
+#: Errors that do not mean a failing disk: it is full, or the process or system is out of file descriptors.
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE})
 
 
 def probe(directory: Path, files: FileSystem | None = None) -> None:
-    """Write, sync and remove a file. Raises OSError. Blocks for as long as the disk does."""
+    """Write, fsync and delete a small file in the directory.
+
+    Raise OSError on failure, and block for as long as the disk does.
+    """
     files = RealFileSystem() if files is None else files
     path = directory / _NAME
     file = files.create(path)
@@ -40,7 +44,10 @@ def probe(directory: Path, files: FileSystem | None = None) -> None:
 
 
 class HealthMonitor:
-    """Probes until cancelled; ``on_change`` hears of every change, the first probe's result only if it is bad."""
+    """Probes the disk periodically, and calls ``on_change`` with the problem (None if healthy) whenever it changes.
+
+    The disk is assumed to be healthy at first, so a successful first probe is not reported.
+    """
 
     def __init__(
         self,

@@ -19,7 +19,10 @@ from cratepy.cluster.transport import Transport
 
 
 class IsolationMonitor:
-    """Time is counted in checks, so that a pause of this process is not taken for the silence of the others."""
+    """Detects that this node is cut off from the cluster, and disconnects silent peers.
+
+    Time is counted in checks, so that a pause of this process is not mistaken for the silence of other nodes.
+    """
 
     def __init__(
         self,
@@ -30,7 +33,7 @@ class IsolationMonitor:
         is_quorum: Callable[[Collection[str]], bool],
         on_cut_off: Callable[[], None],
     ) -> None:
-        """``needs_peers`` says whether the node has joined a cluster and has no lease."""
+        """Store the callbacks. ``needs_peers`` returns True if the node has joined a cluster and has no lease."""
         self._transport = transport
         self._needs_peers = needs_peers
         self._has_master = has_master
@@ -46,7 +49,9 @@ class IsolationMonitor:
         return not self._is_quorum({transport.node_id, *filter(transport.connected, transport.peers)})
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Until cancelled, ping the peers whenever there is no lease, and call ``on_cut_off`` while the node is cut
+        off.
+        """
         while True:
             await trio.sleep(limits.ISOLATION_WATCH_S)
             is_in_doubt = self._needs_peers()

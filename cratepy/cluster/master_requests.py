@@ -1,10 +1,10 @@
-"""What any node asks of the master, and what it answers when it is the master: changes of the state, and to step down.
+"""Sends state changes and step-down requests to the master, and handles them when this node is the master.
 
-In: commands and heirs. Out: the version that contains the command, or the new master's id; in bounded time what is known:
-refused, done, or unknown. A module of its own because the asking goes on over several masters, while the service only shows one.
+A request may be retried across several masters, and ends in bounded time as done, rejected or unknown.
 
-A change whose answer is lost is asked for again under the same id: the state remembers what was made, so whoever is master
-then makes it only if nobody has. While nobody can tell, its outcome is unknown, and never "refused".
+A change whose reply is lost is resubmitted under the same id. The cluster state remembers recently applied ids, so the
+next master applies the change only if no earlier one did. As long as that cannot be determined, the outcome is reported
+as unknown and never as rejected.
 """
 
 from __future__ import annotations
@@ -36,19 +36,21 @@ from cratepy.model.state import ClusterState
 logger = logging.getLogger(__name__)
 replace = msgspec.structs.replace
 SUBMIT_ACTION = "cluster/submit"
-#: The same for a change whose answer was lost. Masters of earlier versions do not know it, and would make the change twice.
+#: The action for resubmitting a change whose reply was lost. Masters of earlier versions, which would apply the change
+#: twice, do not have it.
 REPEAT_ACTION = "cluster/repeat"
 STEP_DOWN_ACTION = "cluster/step_down"
-#: Between two attempts to reach a master that refused or could not be reached.
+#: The pause before retrying a master that declined or could not be reached.
 _RETRY_S = 0.02
-#: How long a master that was replaced while it was asked may take to answer.
+#: How long to keep waiting for the reply of a master that was replaced during the request.
 _REPLACED_PATIENCE_S = 0.1
 
 
 class SubmitReply(msgspec.Struct, frozen=True):
-    """``version`` of the state that contains the change; None: the node asked is not master, and nothing was done.
+    """The reply to a submitted change.
 
-    ``is_lost``: it was, and nobody knows whether the change will take effect.
+    ``version`` is the version of the state that contains the change. If it is None, the node was not master and did
+    nothing, unless ``is_lost`` is set: then it was master, and the outcome is unknown.
     """
 
     version: int | None = None
@@ -56,13 +58,13 @@ class SubmitReply(msgspec.Struct, frozen=True):
 
 
 class StepDownRequest(msgspec.Struct, frozen=True):
-    """Hand over to the node with this id; None: to the best there is."""
+    """Asks the master to hand over to the node with the given id, or to the best candidate if the id is None."""
 
     heir: str | None = None
 
 
 class KnownMaster:
-    """Which node is master as far as this one knows, in which term, and who waits for another."""
+    """The current master and term as this node knows them, with methods to wait for a change."""
 
     def __init__(self) -> None:
         self.id: str | None = None
@@ -75,15 +77,16 @@ class KnownMaster:
         self._changed = trio.Event()
 
     async def changed(self) -> None:
+        """Wait until the master or term is next updated."""
         await self._changed.wait()
 
     async def is_none_of(self, *ids: str | None) -> None:
-        """Return when it is another one than these."""
+        """Wait until the master's id is none of ``ids``. The id None stands for having no master."""
         while self.id in ids:
             await self._changed.wait()
 
     async def required(self) -> None:
-        """Return while there is a master; else wait for one for a moment. Raises NoMaster: changes must be refused."""
+        """Wait briefly for a master if there is none, and raise NoMaster if none appears."""
         if self.id is not None:
             return
         with trio.move_on_after(limits.NO_MASTER_PATIENCE_S):
@@ -93,13 +96,13 @@ class KnownMaster:
 
 
 class WaitForState(Protocol):
-    """:meth:`cratepy.cluster.service.ClusterService.wait_for`."""
+    """The signature of :meth:`cratepy.cluster.service.ClusterService.wait_for`."""
 
     async def __call__(self, predicate: Callable[[ClusterState], bool], *, timeout_s: float) -> ClusterState: ...
 
 
 class _Ticket:
-    """A change this node, as master, is working on."""
+    """The pending outcome of a change that this node is processing as master."""
 
     def __init__(self) -> None:
         self.is_done = trio.Event()
@@ -107,9 +110,10 @@ class _Ticket:
 
 
 class MasterRequests:
-    """One per node. ``post`` gives an event to this node's coordination core; ``is_leader`` says what it thinks it is.
+    """Sends this node's requests to the master and serves those of other nodes. Each node has one instance.
 
-    ``version`` is that of the state this node has applied.
+    ``post`` passes an event to the local coordinator, and ``is_leader`` returns True if that considers itself the
+    leader. ``version`` returns the version of the locally applied state.
     """
 
     def __init__(
@@ -141,10 +145,11 @@ class MasterRequests:
     # --- changes of the state ----------------------------------------------------------------------------------------
 
     async def submit(self, command: Command, scope: trio.CancelScope) -> int:
-        """The version of the state that contains the command. ``scope`` is the one with its deadline.
+        """Submit a command to the master, retrying across master changes, and return the version of the state that
+        contains it.
 
-        Raises the CrateError the command is refused with; NoMaster: it was not done and never will be; PublicationTimeout:
-        its outcome is unknown.
+        ``scope`` carries the deadline. Raise the CrateError that the command is rejected with, NoMaster if it was not
+        applied and never will be, or PublicationTimeout if its outcome is unknown.
         """
         change = Change(command, self._new_id(), since=self._version())
         waits_since: float | None = None
@@ -167,7 +172,10 @@ class MasterRequests:
                 await self._master.changed()
 
     async def _ask_while_leading(self, leader_id: str, change: Change, scope: trio.CancelScope) -> SubmitReply:
-        """The master's answer, or that it is lost: a master that is replaced while it is asked may never answer."""
+        """Send a change to the master and return the reply.
+
+        Report it as lost if that master is replaced, since it may never reply.
+        """
         reply, refusal = SubmitReply(is_lost=True), None
         async with trio.open_nursery() as nursery:
 
@@ -179,14 +187,16 @@ class MasterRequests:
             try:
                 reply = await self._ask(leader_id, change, max(scope.deadline - trio.current_time(), 0.001))
             except CrateError as error:
-                refusal = error  # raised outside of the nursery, which would wrap it
+                refusal = error  # re-raised outside the nursery, which would wrap it
             nursery.cancel_scope.cancel()
         if refusal is not None:
             raise refusal
         return reply
 
     async def _until_replaced(self, leader_id: str) -> None:
-        """Return when another node is master, or none for so long that this one's answer is not to be expected."""
+        """Wait until another node is master, or there has been no master for so long that a reply is no longer
+        expected.
+        """
         while True:
             await self._master.is_none_of(leader_id)
             with trio.move_on_after(limits.LOST_ANSWER_PATIENCE_S):
@@ -194,12 +204,15 @@ class MasterRequests:
             if self._master.id is None:
                 return
             if self._master.id != leader_id:
-                # It may know the outcome all the same, if it can be reached.
+                # If it is reachable, the old master may still know the outcome.
                 await trio.sleep(_REPLACED_PATIENCE_S)
                 return
 
     async def _ask(self, leader_id: str, change: Change, timeout_s: float) -> SubmitReply:
-        """Ask once. Raises the CrateError the change is refused with."""
+        """Send a change to the master once and return the reply.
+
+        Raise the CrateError that the change is rejected with.
+        """
         try:
             if leader_id == self._node_id:
                 return await self._on_submit(self._node_id, change)
@@ -214,17 +227,17 @@ class MasterRequests:
         except TooManyRequests:
             if not change.is_repeated:
                 raise
-            return SubmitReply()  # that says nothing of what was asked for before
+            return SubmitReply()  # this rejection says nothing about the earlier attempt
         except InternalError as error:
             if not change.is_repeated:
                 raise
             raise outcome_unknown(
-                change.command, f"its answer was lost, and the master cannot tell ({error})"
+                change.command, f"its answer was lost, and the master cannot determine the outcome ({error})"
             ) from error
         return reply
 
     async def _on_submit(self, _: str, change: Change) -> SubmitReply:
-        """As master: the outcome of a change. Raises the CrateError it is refused with."""
+        """Handle a submitted change as master and return its outcome. Raise the CrateError that it is rejected with."""
         if not self._is_leader():
             return SubmitReply()
         self._last_ticket += 1
@@ -247,21 +260,22 @@ class MasterRequests:
                 return SubmitReply()
 
     def on_answer(self, answer: Answered | Refused | OutcomeLost) -> None:
-        """The core's answer to a change that was posted here."""
+        """Deliver the coordinator's result for a change to the request that submitted it."""
         ticket = self._tickets.get(answer.ticket)
-        if ticket is not None:  # None: nobody waits any longer
+        if ticket is not None:  # None if the request is no longer waiting
             ticket.answer = answer
             ticket.is_done.set()
 
     # --- stepping down -----------------------------------------------------------------------------------------------
 
     async def step_down(self, heir: str | None = None) -> str:
-        """Have the master hand over, to ``heir`` or to whoever is best; returns the id of the new master.
+        """Make the master hand over to ``successor``, or to the best candidate, and return the new master's id.
 
-        An heir that is behind by a state cannot win, and another node does: then that one is asked, and so on. A master
-        between two terms does not hear, and one that is gone does not answer: whoever is master then is asked again.
-        Raises NoMaster, BadRequest (nobody can take over, or not this heir) and PublicationTimeout (nobody took over in time:
-        the old master may have been elected again).
+        A successor whose state is out of date loses the election, and the winner is then asked to step down in turn.
+        The request is also repeated if the master misses it between two terms or is gone.
+
+        Raise NoMaster if there is no master, BadRequest if no node or not this node can take over, and
+        PublicationTimeout if none took over in time (the old master may have been re-elected).
         """
         if self._master.id is None:
             raise NoMaster(NO_MASTER)
@@ -280,6 +294,7 @@ class MasterRequests:
         raise PublicationTimeout(f"{who} has not become master within {limits.STEP_DOWN_TIMEOUT_S:g} s")
 
     async def _next_master(self, old: str, heir: str | None) -> str:
+        """Wait for a master other than ``old`` and return its id. If ``old`` is the successor, any master will do."""
         state = await self._wait_for(
             lambda state: state.master_id is not None and (state.master_id != old or old == heir),
             timeout_s=float("inf"),
@@ -295,21 +310,21 @@ class MasterRequests:
         try:
             await self._transport.request(master, STEP_DOWN_ACTION, request, timeout_s=limits.STEP_DOWN_PATIENCE_S)
         except (PeerUnavailable, RequestTimeout) as error:
-            logger.info("the master did not say that it heard that it shall step down: %s", error)
+            logger.info("the master did not acknowledge the request to step down: %s", error)
 
     def _on_step_down(self, _: str, request: StepDownRequest) -> None:
         self._post(StepDown(request.heir))
 
 
 def outcome_unknown(command: Command, why: str = "the master was lost while it processed it") -> PublicationTimeout:
-    """What a client is told whose change may be made or not, and what to do."""
+    """Return the error for a client whose command may or may not have been applied."""
     return PublicationTimeout(
         f"{type(command).__name__} may or may not take effect: {why}. See whether it did before you repeat it"
     )
 
 
 def _check_heir(state: ClusterState, master_id: str, heir: str | None) -> None:
-    """Raises BadRequest if the master cannot hand over to that node; None: to any."""
+    """Raise BadRequest if the master cannot hand over to ``successor``, or to any node if that is None."""
     if heir is None:
         if not any(node.is_master_eligible for node_id, node in state.nodes.items() if node_id != master_id):
             raise BadRequest("the master cannot step down: there is no other node that can be master")

@@ -1,7 +1,7 @@
-"""The network as the transport sees it: the one seam below every connection between nodes.
+"""Defines the network interface under all connections between nodes, and its TCP implementation.
 
-In: addresses. Out: connected streams of bytes, ``OSError``. A simulated network (tests) can be put in its place. A stream's ``send``,
-``sendmsg`` and ``recv`` are those of its socket, without anything between: they are called for every message.
+Tests replace it with a simulated network. A TCP stream's ``send``, ``sendmsg`` and ``recv`` are the socket's own bound
+methods, without a wrapper, because they are called for every message.
 """
 
 from __future__ import annotations
@@ -20,51 +20,57 @@ Address = tuple[str, int]
 
 
 class ByteStream(Protocol):
-    """A connection. No call blocks but the two that are awaited; a closed stream wakes who waits for it."""
+    """A non-blocking connection. Only the two ``wait_`` methods block, and closing the stream wakes their callers."""
 
     def send(self, data: memoryview, /) -> int:
-        """Give the kernel as much as it takes. Raises BlockingIOError if that is nothing, OSError if the connection is broken."""
+        """Write as much as the kernel accepts and return the byte count.
+
+        Raise BlockingIOError if it accepts nothing, or OSError if the connection is broken.
+        """
 
     def sendmsg(self, buffers: list[memoryview], /) -> int:
-        """:meth:`send` of several buffers, one after the other."""
+        """Write several buffers in order, like :meth:`send`, and return the byte count."""
 
     def recv(self, size: int, /) -> bytes:
-        """What has arrived, at most ``size`` bytes; empty once the peer has closed. Raises as :meth:`send`."""
+        """Return up to ``size`` received bytes, or no bytes once the peer has closed.
+
+        Raise the same errors as :meth:`send`.
+        """
 
     async def wait_readable(self) -> None: ...
 
     async def wait_writable(self) -> None: ...
 
     def detect_silence(self, timeout_s: float) -> None:
-        """Break the connection when sent bytes stay unacknowledged that long."""
+        """Make the connection fail if sent bytes stay unacknowledged for ``timeout_s`` seconds."""
 
     def close(self) -> None: ...
 
 
 class Listener(Protocol):
-    """A port that takes connections."""
+    """A listening port that accepts connections."""
 
     @property
     def port(self) -> int: ...
 
     async def accept(self) -> ByteStream:
-        """The next connection; whatever becomes of others."""
+        """Wait for the next connection and return it. Connections that fail to be accepted are skipped."""
 
     def close(self) -> None: ...
 
 
 class Network(Protocol):
-    """Connections from this node, and to it."""
+    """Opens outgoing connections and listens for incoming ones."""
 
     def listen(self, host: str, ports: Sequence[int]) -> Listener:
-        """Take the first port that is free. Raises OSError."""
+        """Listen on the first free port of ``ports``. Raise OSError on failure."""
 
     async def connect(self, address: Address) -> ByteStream:
-        """Raises OSError."""
+        """Open a connection to the address. Raise OSError on failure."""
 
 
 class TcpStream:
-    """A connected socket, which it owns."""
+    """A `ByteStream` over a connected socket, which it owns."""
 
     __slots__ = ("_socket", "recv", "send", "sendmsg", "wait_readable", "wait_writable")
 
@@ -90,7 +96,7 @@ class TcpStream:
 
 
 class TcpListener:
-    """A listening socket."""
+    """A `Listener` over a listening TCP socket."""
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener = listener
@@ -105,7 +111,7 @@ class TcpListener:
 
 
 class TcpNetwork:
-    """The operating system's."""
+    """The `Network` that uses the operating system's TCP sockets."""
 
     def listen(self, host: str, ports: Sequence[int]) -> TcpListener:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -127,7 +133,7 @@ class TcpNetwork:
     async def connect(self, address: Address) -> TcpStream:
         try:
             stream = await trio.open_tcp_stream(*address)
-        except ValueError as error:  # no name that could be looked up, such as a..b
+        except ValueError as error:  # a malformed host name, such as a..b
             raise socket.gaierror(socket.EAI_NONAME, f"not a host name: {error}") from error
         return TcpStream(socket.socket(fileno=stream.socket.detach()))
 

@@ -1,4 +1,4 @@
-"""What a node's operator says about its place in the cluster; the server makes it from the configuration."""
+"""Defines a node's cluster options, which the server builds from the configuration."""
 
 from __future__ import annotations
 
@@ -15,31 +15,34 @@ from cratepy.records import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
-    """Names follow CrateDB's settings. With nothing configured the node forms a cluster of its own."""
+    """A node's cluster options, named after CrateDB's settings.
+
+    With the defaults, the node forms a cluster of its own.
+    """
 
     data_path: Path
     cluster_name: str = "crate"
     node_name: str = ""
     bind_host: str = "127.0.0.1"
-    #: The address other nodes reach this one at.
+    #: The address at which other nodes reach this one.
     publish_host: str = "127.0.0.1"
-    #: 0: the port listened on.
+    #: 0 means the port that the node listens on.
     publish_port: int = 0
     transport_ports: Sequence[int] = range(4300, 4401)
     http_port: int = 0
     psql_port: int = 0
     seed_hosts: tuple[str, ...] = ()
-    #: Other seeds than ``seed_hosts``: discovery.seed_providers and what they need.
+    #: The seed sources besides ``seed_hosts``: discovery.seed_providers and their settings.
     seeds: SeedOptions = field(default_factory=SeedOptions)
-    #: None: plaintext.
+    #: None means plaintext.
     security: TransportSecurity | None = None
-    #: cluster.no_master_block: ``write`` or ``all``: what is refused while there is no master. Not set: writes, and reads by key of rows that
-    #: other nodes have, too.
+    #: cluster.no_master_block: what is refused while there is no master, ``write`` or ``all``. If it is not set, writes
+    #: are refused, and so are reads by key from shards that have replicas.
     no_master_block: str = ""
     #: discovery.find_peers_interval, discovery.request_peers_timeout.
     find_peers_interval_s: float = 1.0
     request_peers_timeout_s: float = 3.0
-    #: cluster.bootstrap_expect: so many master-eligible nodes, no more and no fewer, form a new cluster by themselves.
+    #: cluster.bootstrap_expect: exactly this many master-eligible nodes form a new cluster on their own.
     bootstrap_expect: int = 0
     initial_master_nodes: tuple[str, ...] = ()
     is_single_node: bool = False
@@ -52,7 +55,7 @@ class ClusterOptions:
 
     @property
     def forms_own_cluster(self) -> bool:
-        """discovery.type=single-node, or nothing said about any other node."""
+        """True if discovery.type is single-node, or no option refers to other nodes."""
         says_nothing = not (
             self.seed_hosts or not self.seeds.is_empty or self.initial_master_nodes or self.bootstrap_expect
         )

@@ -1,7 +1,7 @@
-"""The answer of a handler that gives it later, without a task that waits for it.
+"""Lets a request handler reply later without a task that waits for the result.
 
-A request between nodes often waits for nothing but a disk. A task for it costs more than its work: the handler returns a
-:class:`PendingReply` instead, and whoever hears from the disk completes it.
+A request between nodes often waits only for the disk, and a task would cost more than the work itself. The handler
+returns a :class:`PendingReply` instead, which the disk's completion callback completes.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from typing import Any, Final
 
 import trio
 
-#: What a reply ends with: an answer, or an error.
+#: A completion callback, which receives the result or the error.
 OnReply = Callable[[Any, BaseException | None], None]
 
 _MISSING: Final = object()
 
 
 class PendingReply:
-    """Completed once. On the event loop."""
+    """A future for the reply to a request. It is completed once, and is used only on the event loop."""
 
     __slots__ = ("_answer", "_error", "_listeners")
 
@@ -47,17 +47,22 @@ class PendingReply:
             listener(self._answer, self._error)
 
     def when_complete(self, listener: OnReply) -> None:
-        """Call ``listener`` with the answer or the error, perhaps at once."""
+        """Call ``listener`` with the result or the error on completion, or immediately if the reply is already
+        complete.
+        """
         if self.is_complete:
             listener(self._answer, self._error)
         else:
             self._listeners.append(listener)
 
     def cancel(self) -> None:
-        """Nobody waits any more. What was begun goes on: its outcome would be unknown otherwise."""
+        """Do nothing when the requester stops waiting.
+
+        The operation continues, because its outcome would otherwise be unknown.
+        """
 
     async def wait(self) -> Any:
-        """The answer, for a task. Raises the error."""
+        """Wait for completion, then return the result or raise the error."""
         if not self.is_complete:
             completed = trio.Event()
             self._listeners.append(lambda _answer, _error: completed.set())

@@ -1,9 +1,9 @@
-"""A node's directory: its lock, its id, its state log. One process per directory.
+"""Manages a node's data directory: its lock, its node id and its state log.
 
-Layout below ``path.data/nodes/0``::
+Layout under ``path.data/nodes/0``::
 
-    node.lock            held (fcntl) as long as the process lives: one process per data directory
-    _state/node          the node id, written once, and the newest version that wrote here
+    node.lock            locked (fcntl) while the process lives: one process per data directory
+    _state/node          the node id, written once, and the newest version that has written here
     _state/state-<n>     the state log, see :mod:`cratepy.cluster.state_log`
 """
 
@@ -21,30 +21,33 @@ from cratepy.storage.filesystem import FileSystem, RealFileSystem
 
 
 class DirectoryInUse(Exception):
-    """Another process has the data directory."""
+    """Raised when another process has locked the data directory."""
 
 
 class NodeRecord(msgspec.Struct, frozen=True):
-    """The file ``node``: who this directory belongs to, and the newest version that has written to it."""
+    """The contents of the file ``node``: the id of the node that owns the directory, and the newest version that has
+    written to it.
+    """
 
     node_id: str
     version: str = ""
 
 
 class NodeDirectory:
-    """The lock, the node id and the state log of one node."""
+    """A node's locked data directory, which holds its node id and state log."""
 
     def __init__(self, path: Path, *, new_node_id: str, version: str = "", files: FileSystem | None = None) -> None:
-        """Take the directory; ``new_node_id`` is used if it is empty.
+        """Lock and open the directory. ``new_node_id`` is used if the directory is new.
 
-        ``version`` is that of the program; a directory that a newer one has written to is refused, and an older one's is
-        marked as this one's. Empty: a tool looks, whatever the version. Raises DirectoryInUse, StateDamaged, OSError.
+        ``version`` is the running program's version. A directory written by a newer version is refused, and one written
+        by an older version is marked with this one. Offline tools pass an empty version to skip both. Raise
+        DirectoryInUse, StateDamaged or OSError.
         """
         self.path = path
         self.files = RealFileSystem() if files is None else files
         self._state_path = path / "_state"
         self.files.make_directory(self._state_path, is_synced=False)
-        # Whoever made these names may have been killed before they were durable: "nodes", "0" and "_state".
+        # The process that created "nodes", "0" and "_state" may have been killed before they were durable.
         for above in (path, path.parent, path.parent.parent):
             self.files.sync_directory(above)
         self._lock = _lock(path, self.files.real_path(path / "node.lock"))
@@ -64,13 +67,17 @@ class NodeDirectory:
         self.version = record.version
 
     def set_version(self, version: str, record: NodeRecord | None = None) -> NodeRecord:
-        """Mark the directory as written by a version."""
+        """Record durably that the directory was last written by ``version``, and return the new record."""
         node_id = self.node_id if record is None else record.node_id
         changed = NodeRecord(node_id, version)
         self._write_record(changed)
         return changed
 
     def _load_record(self, new_node_id: str, version: str) -> NodeRecord:
+        """Read the node record, or create it with ``new_node_id`` in a new directory.
+
+        Raise StateDamaged if it is corrupt or lost.
+        """
         file = self._state_path / "node"
         if self.files.exists(file):
             try:
@@ -84,7 +91,7 @@ class NodeDirectory:
         return record
 
     def _write_record(self, record: NodeRecord) -> None:
-        """Put it in place so that after a crash it is there whole, or as it was before."""
+        """Replace the node record atomically and durably."""
         path = self._state_path / "node"
         temporary = path.with_name(path.name + ".tmp")
         file = self.files.create(temporary)
@@ -98,31 +105,38 @@ class NodeDirectory:
 
     @staticmethod
     def exists(path: Path) -> bool:
-        """Whether a node has ever used this directory."""
+        """Return True if a node has ever used this directory."""
         return (path / "_state" / "node").exists()
 
     def open_log(self, *, cluster_name: str | None) -> StateLog:
-        """The state log; a new one begins with an empty state. None: whatever the cluster's name is. Raises StateDamaged."""
+        """Open the state log, creating it with an empty state if there is none.
+
+        Raise StateDamaged if it is corrupt or belongs to another cluster. A ``cluster_name`` of None accepts any
+        cluster.
+        """
         return StateLog(self._state_path, cluster_name=cluster_name, files=self.files)
 
     def close(self) -> None:
-        """Give the directory free."""
+        """Release the lock on the directory."""
         _held.discard(self.path.resolve())
         if self._lock is not None:
             os.close(self._lock)
 
 
 def version_number(text: str) -> tuple[int, ...]:
-    """``1.2.3`` as something to compare; what follows the numbers does not count."""
+    """Parse a version such as ``1.2.3`` into a comparable tuple, ignoring any suffix."""
     return tuple(int(part) for part in re.findall(r"\d+", text.partition("-")[0].partition("+")[0])[:3])
 
 
-#: fcntl locks do not exclude the same process; several nodes in one process (tests) must not share a directory either.
+#: The directories locked by this process. fcntl locks do not exclude nodes within one process, as in tests.
 _held: set[Path] = set()
 
 
 def _lock(path: Path, lock_path: Path | None) -> int | None:
-    """Take the directory for this process; the descriptor that holds it. None: on a simulated disk. Raises DirectoryInUse."""
+    """Lock the directory and return the file descriptor that holds the lock, or None on a simulated disk.
+
+    Raise DirectoryInUse if it is already locked.
+    """
     if lock_path is None:
         return None
     descriptor = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
@@ -139,7 +153,7 @@ def _lock(path: Path, lock_path: Path | None) -> int | None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in it durable."""
+    """Fsync a directory, making its entries durable."""
     directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(directory)

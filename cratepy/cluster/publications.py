@@ -1,4 +1,4 @@
-"""Commands about publications, applied to the cluster state."""
+"""Applies commands about logical replication publications to the cluster state."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ replace = msgspec.structs.replace
 
 
 def change_publications(state: ClusterState, command: PublicationCommand) -> ClusterState:
-    """Raises CrateError."""
+    """Create, alter or drop a publication and return the new state. Raise a CrateError if the command is invalid."""
     publications = dict(state.publications)
     match command:
         case CreatePublication(publication):
@@ -45,12 +45,15 @@ def _altered(publication: Publication | None, command: AlterPublication) -> Publ
 
 
 def publish_new_tables(state: ClusterState) -> ClusterState:
-    """After tables were made: a publication of all tables has them, too."""
+    """Mark newly created tables as published if a FOR ALL TABLES publication exists."""
     return _marked(state) if any(one.tables is None for one in state.publications.values()) else state
 
 
 def _marked(state: ClusterState) -> ClusterState:
-    """Each table says whether it is published: its shards keep their deletes then."""
+    """Update each table's ``is_published`` flag to match the publications.
+
+    The shards of a published table retain their deletes.
+    """
     changed = [
         replace(table.definition, is_published=not table.definition.is_published)
         for table in state.tables.values()

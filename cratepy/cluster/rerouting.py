@@ -1,7 +1,8 @@
-"""Copies moved and led by order: what balance or an operator asks for, carried out if the rules allow it.
+"""Applies the ``MoveCopies`` and ``RerouteShard`` commands, which relocate, cancel or force the allocation of shard
+copies.
 
-In: the cluster state and ``MoveCopies`` or ``RerouteShard``. Out: the next state. Balance speaks of a state that may be over, so moves that
-are no longer possible are left out; an operator is told why something cannot be done, in CrateDB's words where it has them.
+The balancer's moves may be based on an outdated state, so those that are no longer possible are skipped. An operator's
+request that cannot be carried out raises an error with the reason, using CrateDB's message where there is one.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ replace = msgspec.structs.replace
 
 
 def move_copies(state: ClusterState, moves: Iterable[CopyMove]) -> ClusterState:
-    """The state in which these copies are on their way, as far as they may be."""
+    """Start the given relocations and return the new state. Moves that are no longer allowed are skipped."""
     for move in moves:
         table = state.tables.get(move.table_uuid)
         if table is None or not 0 <= move.shard < len(table.routing):
@@ -41,7 +42,7 @@ def _place(state: ClusterState, table: TableState) -> Placement:
 
 
 def _against_move(place: Placement, routing: ShardRouting, copy: ShardCopy, node_id: str) -> str | None:
-    """Why the copy cannot go there now, or None."""
+    """Return the reason why the copy cannot be relocated to the node now, or None."""
     if copy.state != "started" or routing.copies[0].state != "started":
         return f"shard is not started (state = {copy.state.upper()})"
     if any(other.is_extra for other in routing.copies):
@@ -55,7 +56,7 @@ def _against_move(place: Placement, routing: ShardRouting, copy: ShardCopy, node
 
 
 def reroute_shard(state: ClusterState, command: RerouteShard) -> ClusterState:
-    """What the operator asks for. Raises SQLParseError with the reason why it cannot be done."""
+    """Apply an ``ALTER TABLE … REROUTE`` command. Raise SQLParseError with the reason if it cannot be carried out."""
     table = state.tables.get(command.table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
@@ -85,7 +86,7 @@ def reroute_shard(state: ClusterState, command: RerouteShard) -> ClusterState:
 
 
 def find_node(state: ClusterState, name: str) -> NodeInfo:
-    """By name or id. Raises SQLParseError."""
+    """Return the node with this name or id. Raise SQLParseError if there is none."""
     for node in state.nodes.values():
         if name in (node.id, node.name):
             return node
@@ -97,6 +98,7 @@ def _shown(node: NodeInfo) -> str:
 
 
 def _moved(place: Placement, routing: ShardRouting, copy: ShardCopy, node: NodeInfo, target: NodeInfo) -> ShardRouting:
+    """Start relocating the copy from ``node`` to ``target``. Raise SQLParseError if that is not allowed."""
     reason = _against_move(place, routing, copy, target.id)
     if reason is not None:
         raise SQLParseError(
@@ -107,7 +109,11 @@ def _moved(place: Placement, routing: ShardRouting, copy: ShardCopy, node: NodeI
 
 
 def _cancelled(routing: ShardRouting, copy: ShardCopy, node: NodeInfo, *, allows_primary: bool) -> ShardRouting:
-    """Without what is under way on the node; a copy that was there is begun again."""
+    """Cancel the relocation of the copy if there is one, or else fail the copy so that it is allocated again.
+
+    A started primary hands over to an in-sync replica if it has one. Raise SQLParseError if the copy is leaving, or is
+    the primary and ``allows_primary`` is not set.
+    """
     if copy.state == "leaving" or (copy.is_primary and not allows_primary):
         raise SQLParseError(
             f"[cancel_allocation] can't cancel {routing.shard} on node {_shown(node)}, shard is "
@@ -127,7 +133,10 @@ def _cancelled(routing: ShardRouting, copy: ShardCopy, node: NodeInfo, *, allows
 def _allocated(
     state: ClusterState, table: TableState, routing: ShardRouting, node: NodeInfo, command: RerouteShard
 ) -> ShardRouting:
-    """With a copy on the node that nobody would have made there."""
+    """Allocate a replica, a stale primary or an empty primary on the node, as the operator's command says.
+
+    Raise SQLParseError if that is not allowed, or if it can lose data and the command does not accept that.
+    """
     shard, place = f"[{table.definition.name}][{routing.shard}]", _place(state, table)
     if command.action == "allocate_replica":
         waiting = next((copy for copy in routing.copies if not copy.is_primary and copy.node_id is None), None)

@@ -1,12 +1,13 @@
-"""Changes of the number of shards in the cluster state.
+"""Applies the steps of a resize, which changes a table's number of shards, to the cluster state.
 
-::
+The rows are copied to a *mirror*: a hidden table with the new number of shards. While the table is *sealed*, its writes
+wait::
 
-    begin ─► copying ─► mirror has caught up ─► sealed ─► mirror has caught up again ─► the mirror is the table
-                ▲                                  │ it took too long
+    begin ─► copying ─► mirror has caught up ─► sealed ─► mirror has caught up again ─► mirror replaces table
+                ▲                                  │ timeout
                 └──────────────────────────────────┘
 
-Until the last step the table has all its rows and the mirror is hidden, so a resize can be given up at any moment.
+Until the last step the table keeps all its rows and the mirror stays hidden, so a resize can be abandoned at any time.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ replace = msgspec.structs.replace
 
 
 def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[str]) -> ClusterState:
-    """The state with a hidden mirror of that many shards; without one if the table has them already."""
+    """Start a resize by adding a hidden mirror table with the requested number of shards.
+
+    A running resize to another number is abandoned. No mirror is added if the table already has that many shards.
+    """
     table = state.current(command.table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
@@ -53,7 +57,8 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
 
 
 def _mirror(source: TableDefinition, command: BeginResize, *, oid: int) -> TableDefinition:
-    # Under the same modulus a new shard gets its rows from few of the old ones; under another it has to look through all.
+    """Build the definition of the hidden table that a resize copies the rows to."""
+    # With the same routing modulus, a new shard reads only a few of the old shards; with another it must scan them all.
     fits = source.routing_shards % command.shards == 0
     return TableDefinition(
         name=source.name,
@@ -63,14 +68,17 @@ def _mirror(source: TableDefinition, command: BeginResize, *, oid: int) -> Table
         shards=command.shards,
         routing_shards=source.routing_shards if fits else routing_shards_of(command.shards),
         replicas=source.replicas,
-        # It has to take rows, and to have them on its disks when the source is deleted.
+        # The mirror must accept writes, and must have the rows on disk by the time the source is deleted.
         settings={k: v for k, v in source.settings.items() if not k.startswith(("blocks.", "translog.durability"))},
         mirror_of=MirrorSource(source.uuid, source.shards, source.routing_shards),
     )
 
 
 def advance_resize(state: ClusterState, command: AdvanceResize) -> ClusterState:
-    """See the command."""
+    """Move a resize to its next step (from copying to sealed, or back), or abandon it if the command reports a failure.
+
+    The command is ignored unless the resize is still at the step that it names.
+    """
     source = _source_of(state, command.mirror_uuid)
     if source is None or source.resize is None or source.resize.step != command.step:
         return state
@@ -81,7 +89,9 @@ def advance_resize(state: ClusterState, command: AdvanceResize) -> ClusterState:
 
 
 def note_checkpoints(state: ClusterState, reports: Iterable[MirrorReport]) -> ClusterState:
-    """The state with the checkpoints of present primaries, and with the resizes finished that these complete."""
+    """Record the mirror checkpoints reported by current primaries, and finish each sealed resize whose mirror has
+    caught up.
+    """
     routings: dict[str, list[ShardRouting]] = {}
     for report in reports:
         table = state.tables.get(report.table_uuid)
@@ -103,6 +113,7 @@ def note_checkpoints(state: ClusterState, reports: Iterable[MirrorReport]) -> Cl
 
 
 def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:
+    """Return the definition of the table that is being resized into this hidden mirror, or None."""
     mirror = state.tables.get(mirror_uuid)
     if mirror is None or mirror.definition.mirror_of is None or not mirror.definition.is_hidden:
         return None
@@ -110,7 +121,7 @@ def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:
 
 
 def waits_for(state: ClusterState, source: TableDefinition) -> str:
-    """What keeps a running resize from its next step, in words; empty if nothing does."""
+    """Describe what keeps a running resize from its next step. Return an empty string if nothing does."""
     assert source.resize is not None
     copies = min(map(_started, state.tables[source.uuid].routing))
     for routing in state.tables[source.resize.mirror_uuid].routing:
@@ -130,7 +141,7 @@ def waits_for(state: ClusterState, source: TableDefinition) -> str:
 
 
 def failure_of(state: ClusterState, resize: Resize) -> str:
-    """Why a running resize has to be given up, and what to do about it; empty if it can go on."""
+    """Return the reason why a running resize must be abandoned, with advice, or an empty string if it can continue."""
     if resize.step >= 2 * limits.RESIZE_SEALS_MAX:
         return (
             f"the last changes were not copied within {limits.RESIZE_SEAL_S:g}s in any of {limits.RESIZE_SEALS_MAX} "
@@ -152,19 +163,20 @@ def _started(routing: ShardRouting) -> int:
 
 
 def _switched(state: ClusterState, source: TableDefinition, mirror: TableState) -> ClusterState:
-    """The state with the mirror's shards in the place of the source's."""
+    """Finish a resize: replace the source table's shards with the mirror's, and drop the old shards."""
     own = mirror.definition
     definition = replace(
         source,
         uuid=own.uuid,
-        # Clients know a table by its oid. That of a partition is in the places of its shards, which mean other rows now.
+        # Clients identify a table by its oid. A partition's oid is part of its shard keys, which now stand for other
+        # rows.
         oid=source.oid if source.partition is None else own.oid,
         shards=own.shards,
         routing_shards=own.routing_shards,
         settings={k: own.routing_shards if k == "number_of_routing_shards" else v for k, v in source.settings.items()},
         resize=None,
         formerly=(*source.formerly, FormerIdentity(source.uuid, source.oid))[-limits.FORMER_IDENTITIES_KEPT :],
-        # Above the version of the full definition that the mirror's shards have.
+        # The version must exceed that of the full definition which the mirror's shards hold.
         version=source.version + own.version + 1,
     )
     tables = {uuid: table for uuid, table in state.tables.items() if uuid != source.uuid}

@@ -35,6 +35,7 @@ def check_partition_fits(saved: TableDefinition, existing: TableDefinition, *, i
 
 
 def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_same_table: bool) -> Iterator[str]:
+    """Yield each reason why rows of the ``saved`` table may not be valid in the ``existing`` table."""
     if not is_same_table:
         yield from _find_other_columns(saved, existing)
         yield from _find_other_placement(saved, existing)
@@ -60,6 +61,9 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
 
 
 def _find_other_columns(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
+    """Yield each mismatch between the columns of the two tables in name, oid, generation expression or required
+    sub-columns.
+    """
     for column in saved.columns:
         current = existing.column(column.name)
         if current is None:
@@ -78,6 +82,7 @@ def _find_other_columns(saved: TableDefinition, existing: TableDefinition) -> It
 
 
 def _find_other_placement(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
+    """Yield each difference between the two tables in partition columns, primary key or routing column."""
     if saved.partitioned_by != existing.partitioned_by:
         yield "it is partitioned by other columns"
     if saved.primary_key != existing.primary_key:
@@ -87,12 +92,13 @@ def _find_other_placement(saved: TableDefinition, existing: TableDefinition) -> 
 
 
 def _describe_routing(definition: TableDefinition) -> tuple[str | None, int | None]:
-    """Return what chooses a row's shard, and where that column stands in a composite ``_id``."""
+    """Return the table's routing column and its position in a composite ``_id``, or (None, None) if it has none."""
     column = routing_column(definition)
     return (None, None) if column is None else (column.source, clustered_position(definition))
 
 
 def _find_other_indexes(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
+    """Yield a reason if the snapshot's full-text indexes are not those that the existing table needs for its rows."""
     sources = {f"c{column.oid}" for column in saved.columns}
     built = set(text_fields(saved))
     # An index of new columns alone has no entry for any of the rows.
@@ -106,7 +112,7 @@ def _find_other_indexes(saved: TableDefinition, existing: TableDefinition) -> It
 
 
 def _holds(current: DataType, saved: DataType, column: ColumnDefinition, keys: Keys) -> bool:
-    """Tell whether every value of the ``saved`` type, at ``keys`` of the saved column, can be read as ``current``."""
+    """Return True if every value of the ``saved`` type, at ``keys`` of the saved column, can be read as ``current``."""
     if current == saved or saved.kind == "undefined":
         return True
     if is_widening(saved, current):

@@ -1,7 +1,9 @@
-"""RESTORE SNAPSHOT in the cluster state: its tables come in one change, and go in one if it fails.
+"""Applies RESTORE SNAPSHOT to the cluster state. The tables are added in one change, and dropped in one if the restore
+fails.
 
-In: the state and what a snapshot had. Out: the state with new tables, whose first primaries fetch their rows themselves
-(``TableDefinition.restored_from``); and whether a restore has ended. A table that exists is never touched, except that partitions may join it.
+The first primaries of the new tables fetch their rows from the repository themselves
+(``TableDefinition.restored_from``). An existing table is left as it is, except that restored partitions may be added to
+it.
 """
 
 from __future__ import annotations
@@ -27,7 +29,10 @@ replace = msgspec.structs.replace
 
 
 def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collection[str]) -> ClusterState:
-    """All that was asked for, or the CrateError that refuses it."""
+    """Add a running restore and all its tables, views and other metadata to the state.
+
+    Raise a CrateError if any of it conflicts.
+    """
     restore = command.restore
     if restore.id in state.restores:
         return state
@@ -59,7 +64,11 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
 def _with_tables(
     state: ClusterState, restore: RunningRestore, tables: tuple[RestoredTable, ...], avoided: Collection[str]
 ) -> tuple[ClusterState, RunningRestore]:
-    #: Uuids of tables that are there already, by the uuid that the restore has for them.
+    """Add and allocate the restored tables and partitions.
+
+    Return the new state and the restore with its new relations listed.
+    """
+    #: Maps the uuid that the restore gave a table to the uuid of the existing table that receives its partitions.
     joined: dict[str, str] = {}
     made: dict[str, TableDefinition] = {}
     names = set[str]()
@@ -95,7 +104,10 @@ def _with_tables(
 
 
 def _joining(state: ClusterState, partition: TableDefinition, table_uuid: str) -> TableDefinition:
-    """The partition as one of a table that is there."""
+    """Return the partition's definition attached to an existing table.
+
+    Raise PartitionAlreadyExists if the table has that partition.
+    """
     assert partition.partition is not None
     values = partition.partition.values
     if values in partitions_of(state, table_uuid).by_values:
@@ -116,10 +128,10 @@ def _reserve_column_oids(state: ClusterState, existing: TableState, restored: Ta
 
 
 def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterState:
-    """It has succeeded, or (with a reason) failed: then what it has restored is dropped.
+    """End a restore as successful or, if there is a ``reason``, as failed. A failed restore's tables are dropped.
 
-    No acknowledged row is lost by that, because primaries take no writes until their restore has ended. A partitioned
-    table stays if it has other partitions by now, which inserts or another restore have added.
+    That loses no acknowledged write, because the primaries accept no writes until their restore has ended. A
+    partitioned table is kept if inserts or another restore have added other partitions to it meanwhile.
     """
     restore = state.restores.get(restore_id)
     if restore is None or not restore.is_running:
@@ -132,7 +144,7 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
         ended = replace(restore, state="FAILURE", reason=reason)
     else:
         if restore_outcome(state, restore) != "":
-            return state  # It has changed its mind since: a node is lost, and the copy is made again.
+            return state  # No longer complete: a node was lost, and its copy is being restored again.
         tables = {uuid: state.tables[uuid] for uuid in there}
         done = {
             uuid: replace(
@@ -148,7 +160,9 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
 
 
 def restore_outcome(state: ClusterState, restore: RunningRestore) -> str | None:
-    """None while it goes on; empty if all its shards are there; else why it cannot succeed."""
+    """Return None while the restore is in progress, an empty string if all its shards are restored, or else why it
+    failed.
+    """
     there = [state.tables[uuid] for uuid in restore.entries if uuid in state.tables]
     if not there:
         return "its tables were dropped"
@@ -165,7 +179,7 @@ def restore_outcome(state: ClusterState, restore: RunningRestore) -> str | None:
 
 
 def homeless_shard(state: ClusterState, restore: RunningRestore) -> str | None:
-    """A shard of the restore that no node may have at present."""
+    """Return the name of a shard of the restore whose primary is unrestored and has no node, or None."""
     for uuid in restore.entries:
         table = state.tables.get(uuid)
         for routing in () if table is None else table.routing:
@@ -176,5 +190,6 @@ def homeless_shard(state: ClusterState, restore: RunningRestore) -> str | None:
 
 
 def _is_given_up(routing: ShardRouting, retries_max: int) -> bool:
+    """Return True if the shard's primary is unassigned and has used up its allocation retries."""
     primary = routing.copies[0]
     return primary.node_id is None and 0 < retries_max <= primary.failed_attempts

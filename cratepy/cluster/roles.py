@@ -1,7 +1,7 @@
-"""Commands about users, roles and privileges, applied to the roles of a cluster state.
+"""Applies commands about users, roles and privileges to the roles of a cluster state.
 
-In: the roles and a command. Out: the new roles (the same object if nothing changed), or a CrateError in CrateDB's words. Relations are
-named in privileges, so what is renamed or dropped takes its privileges along.
+The functions return the new roles (the same object if nothing changed) or raise a CrateError with CrateDB's message.
+Privileges refer to relations by name, so they are updated when a relation is renamed or dropped.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Change = Callable[[Role], Iterable[Privilege]]
 
 
 def change_roles(roles: Roles, command: CreateRole | AlterRole | DropRole | ChangePrivileges | GrantRoles) -> Roles:
-    """The front door of this module."""
+    """Apply a command about users, roles or privileges, and return the new roles."""
     match command:
         case CreateRole():
             return _create_role(roles, command)
@@ -123,7 +123,7 @@ def _grant_roles(roles: Roles, command: GrantRoles) -> Roles:
 
 
 def rename_relation(roles: Roles, old: RelationName, new: RelationName) -> Roles:
-    """Privileges on a relation keep it when it gets another name."""
+    """Return the roles with their privileges on the relation ``old`` transferred to its new name."""
 
     def renamed(privilege: Privilege) -> Privilege:
         if (privilege.on.schema, privilege.on.relation) != (old.schema, old.name):
@@ -134,12 +134,13 @@ def rename_relation(roles: Roles, old: RelationName, new: RelationName) -> Roles
 
 
 def forget_relations(roles: Roles, names: Iterable[RelationName]) -> Roles:
-    """Another relation of the same name begins without privileges."""
+    """Remove all privileges on the dropped relations, so that a new relation with the same name starts without any."""
     gone = {(name.schema, name.name) for name in names}
     return _changed_each(roles, lambda role: (p for p in role.privileges if (p.on.schema, p.on.relation) not in gone))
 
 
 def _changed_each(roles: Roles, change: Change) -> Roles:
+    """Return the roles with the privileges of each replaced by ``change(role)``."""
     if not roles:
         return roles
     changed = {name: _with_privileges(role, change(role)) for name, role in roles.items()}
@@ -168,6 +169,7 @@ def _refuse_superuser(name: str, what: str) -> None:
 
 
 def _refuse_cycles(roles: Roles, name: str, granted: Iterable[str]) -> None:
+    """Raise SQLParseError if granting these roles to the role ``name`` would create a cycle."""
     for other in granted:
         if other == name:
             raise SQLParseError(f"Cannot grant role {name} to itself as a cycle will be created")

@@ -1,9 +1,7 @@
-"""The thread that makes cluster states durable, and nothing else.
+"""Persists cluster states on a dedicated thread and reports completion on the event loop.
 
-In, on the event loop: a term and a state, and whom to tell. Out, on the event loop: None once it is durable, or the OSError.
-A module of its own because this is on the way of every change of the cluster state, on every node: a thread that waits for the next
-state takes half of what a task costs that waits for a pool's thread, and who is told goes on at once, not when its task
-has its turn.
+This is on the critical path of every cluster state change, on every node. A dedicated thread costs half as much as a
+task that waits for a pool thread, and the completion callback runs without waiting for a task to be scheduled.
 """
 
 from __future__ import annotations
@@ -24,7 +22,10 @@ _Job: TypeAlias = tuple[int, ClusterState, StateDiff | None, Done]
 
 
 class StateSaver:
-    """One write at a time. ``run`` it before the first; ``save`` only from the same event loop."""
+    """Writes to the state log on its own thread, one state at a time.
+
+    Start ``run`` first, and call ``save`` only from the same event loop.
+    """
 
     def __init__(self, log: StateLog) -> None:
         self._log = log
@@ -32,15 +33,19 @@ class StateSaver:
 
     @property
     def state(self) -> ClusterState:
-        """What was saved last."""
+        """The most recently saved state."""
         return self._log.state
 
     def save(self, term: int, state: ClusterState, change: StateDiff | None, done: Done) -> None:
-        """Begin; ``done`` is called when it is over. ``change``: what turns the state saved last into this one, if it is known."""
+        """Queue a write of the term and state. ``done`` is called on the event loop with None once they are durable, or
+        with the error.
+
+        ``change`` is the diff from the last saved state, if the caller has it.
+        """
         self._jobs.put((term, state, change, done))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled; then what has begun is waited for."""
+        """Run the writer thread until cancelled, then wait for the queued writes to finish."""
         token = trio.lowlevel.current_trio_token()
         ended = trio.Event()
         thread = threading.Thread(target=self._work, args=(token, ended), name="cluster state", daemon=True)
@@ -54,6 +59,10 @@ class StateSaver:
                 await ended.wait()
 
     def _work(self, token: trio.lowlevel.TrioToken, ended: trio.Event) -> None:
+        """Write the queued states until stopped, and report each result to the event loop.
+
+        This is the thread's main loop.
+        """
         failure: Exception | None = None
         while (job := self._jobs.get()) is not None:
             term, state, change, done = job
@@ -61,7 +70,7 @@ class StateSaver:
             try:
                 if outcome is None:
                     self._log.write(term, state, change)
-            except Exception as error:  # whatever it is, it is the driver's, which ends the node with it
+            except Exception as error:  # passed to the driver, which stops the node
                 outcome = error
             token.run_sync_soon(done, outcome)
             if outcome is None:
@@ -69,7 +78,10 @@ class StateSaver:
         token.run_sync_soon(ended.set)
 
     def _prepared(self) -> Exception | None:
-        """What took too long to be waited for; what went wrong is told to whoever saves next."""
+        """Do the state log's slow maintenance after a write has been reported.
+
+        Return the error, if any, to fail the next write with.
+        """
         try:
             self._log.prepare()
         except Exception as error:

@@ -1,10 +1,11 @@
-"""Who may speak on the transport port: mutual TLS between nodes, from certificate files or from one shared secret.
+"""Authenticates nodes on the transport port with mutual TLS, based on certificate files or a shared secret.
 
-In: settings. Out: a pair of TLS contexts, and :class:`SecureChannel`, the TLS state of one connection without a socket.
+With files (``ssl.transport.mode: on``), every node presents a certificate from the cluster's own authority. With a
+secret, it proves that it knows the secret (:mod:`cratepy.cluster.cluster_secret`). A peer with neither cannot finish
+the handshake in either direction. Both use TLS 1.3, with fresh keys per connection and no replay or downgrade.
+Plaintext is used on loopback or on request (``transport.insecure``).
 
-With files (``ssl.transport.mode: on``) every node proves a certificate of the cluster's own authority, with a secret that it
-knows it (:mod:`cratepy.cluster.cluster_secret`): who has neither cannot finish the handshake in either direction. Either way it is
-TLS 1.3: fresh keys per connection, nothing to replay, nothing to downgrade. Plaintext is for loopback, or asked for (``transport.insecure``).
+:class:`SecureChannel` holds the TLS state of one connection and does no I/O.
 """
 
 from __future__ import annotations
@@ -24,31 +25,38 @@ _READ_BYTES: Final = 256 * 1024
 
 
 class SecurityError(CrateError):
-    """The transport cannot be made as safe as it was asked to be; refuses the start of the node."""
+    """Raised when the transport cannot be secured as configured. The node then refuses to start."""
 
     code, sqlstate, label = 4000, "22023", "SettingsException"
 
 
 @dataclass(frozen=True, slots=True)
 class TransportSecurity:
-    """The two sides of mutual TLS."""
+    """The server and client contexts for mutual TLS between nodes."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
     #: For the log: ``TLS with certificates`` or ``TLS from the cluster secret``.
     name: str
-    #: What nodes of earlier versions are answered with, while there are some.
+    #: The server context for nodes of earlier versions, used while the cluster has any.
     earlier_server: ssl.SSLContext | None = None
-    #: Why the secret could be guessed; empty if it hardly can.
+    #: The reason why the secret is easy to guess; empty if it is strong enough.
     weakness: str = ""
 
     def answer(self, *, to_earlier: bool) -> ssl.SSLContext:
-        """For a client that has not said yet of which version it is; ``to_earlier``: it may be one."""
+        """Return the TLS context for an incoming connection.
+
+        ``allow_legacy`` means that the client may be of an earlier version.
+        """
         return self.earlier_server if to_earlier and self.earlier_server is not None else self.server
 
 
 def from_files(*, certificate: Path, key: Path, authority: Path) -> TransportSecurity:
-    """PEM files: this node's certificate and key, and the authority that has signed all nodes'. Raises SecurityError."""
+    """Build the TLS contexts from PEM files: this node's certificate and key, and the authority that signed all nodes'
+    certificates.
+
+    Raise SecurityError if the files cannot be used.
+    """
     try:
         trusted = authority.read_text()
         server, client = (
@@ -61,7 +69,7 @@ def from_files(*, certificate: Path, key: Path, authority: Path) -> TransportSec
 
 
 def explain(error: ssl.SSLError) -> str:
-    """Why two nodes do not trust each other, for who has set them up."""
+    """Return a message for the operator that names the likely cause of a failed TLS handshake between nodes."""
     reason = error.reason or str(error)
     if "CERTIFICATE" in reason or "UNKNOWN_CA" in reason:
         return f"{reason}: the nodes have not the same [cluster.secret], or certificates of different authorities"
@@ -72,7 +80,7 @@ def explain(error: ssl.SSLError) -> str:
 
 @contextmanager
 def in_memory_file(data: bytes) -> Iterator[Path]:
-    """A file that is in memory and has no name: the ssl module reads keys from files only."""
+    """Yield the path of an anonymous in-memory file that holds ``data``. The ssl module reads keys only from files."""
     memory = os.memfd_create("cratepy", os.MFD_CLOEXEC)
     try:
         os.write(memory, data)
@@ -82,10 +90,13 @@ def in_memory_file(data: bytes) -> Iterator[Path]:
 
 
 def tls_context(side: int, *, certificate: Path, key: Path, trusted: str) -> ssl.SSLContext:
-    """One side of mutual TLS; ``trusted`` is PEM. Raises OSError, ssl.SSLError."""
+    """Build the TLS 1.3 context for one side of mutual TLS.
+
+    ``trusted`` is PEM text. Raise OSError or ssl.SSLError on failure.
+    """
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # nodes are known by their id and found at any address
+    context.check_hostname = False  # nodes are identified by id and may have any address
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(cadata=trusted)
     context.load_cert_chain(certificate, key)
@@ -93,7 +104,7 @@ def tls_context(side: int, *, certificate: Path, key: Path, trusted: str) -> ssl
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach the address."""
+    """Return True if the host is a loopback address or ``localhost``."""
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -101,7 +112,10 @@ def is_loopback(host: str) -> bool:
 
 
 class SecureChannel:
-    """TLS of one connection: bytes from the socket in, bytes for the socket out. Raises ssl.SSLError."""
+    """The TLS state of one connection.
+
+    It converts between plaintext and socket bytes, does no I/O, and raises ssl.SSLError.
+    """
 
     def __init__(self, context: ssl.SSLContext, *, is_server: bool) -> None:
         self._incoming = ssl.MemoryBIO()
@@ -109,7 +123,10 @@ class SecureChannel:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
 
     def handshake(self, received: bytes) -> tuple[bytes, bool]:
-        """One step: (what to send now, whether the handshake is over on this side)."""
+        """Advance the handshake with the received bytes.
+
+        Return the bytes to send, and True if this side has finished.
+        """
         self._incoming.write(received)
         try:
             self._tls.do_handshake()
@@ -120,7 +137,7 @@ class SecureChannel:
 
     @property
     def alert(self) -> bytes:
-        """What tells the peer why its handshake failed."""
+        """The pending TLS alert to send to the peer after a failed handshake."""
         return self._outgoing.read()
 
     def encrypt(self, buffers: Iterable[memoryview]) -> bytes:
@@ -130,7 +147,10 @@ class SecureChannel:
         return self._outgoing.read()
 
     def decrypt(self, received: bytes) -> bytes:
-        """The plaintext that is complete; empty if there is none yet. b"" for a closed peer is found by the socket."""
+        """Feed in received bytes and return the plaintext of all complete records, which may be empty.
+
+        An empty result does not signal a closed peer; the socket reports that.
+        """
         self._incoming.write(received)
         parts = []
         while True:
@@ -145,15 +165,15 @@ class SecureChannel:
 
     @property
     def peer_name(self) -> str | None:
-        """The common name in the certificate that the peer has proven, if it gave one."""
+        """The common name in the peer's verified certificate, or None if it presented none."""
         subject: Any = (self._tls.getpeercert() or {}).get("subject", ())
         return next((str(value) for part in subject for key, value in part if key == "commonName"), None)
 
     @property
     def protocol(self) -> str | None:
-        """What both sides have agreed to speak (ALPN)."""
+        """The application protocol negotiated with ALPN."""
         return self._tls.selected_alpn_protocol()
 
     def owed(self) -> bytes:
-        """What TLS itself has to say after a read (key updates)."""
+        """Return and clear the bytes that TLS itself needs to send after a read, such as key updates."""
         return self._outgoing.read()

@@ -1,10 +1,11 @@
-"""Where to look for other nodes first: seed addresses from a list, a file, DNS or EC2.
+"""Supplies the seed addresses for discovery from a list, a file, DNS or EC2.
 
-In: settings. Out: addresses, asked for anew as long as a node looks for a master, because files and records change. A
-provider that fails is logged once per reason; the others go on. One that others run (DNS, EC2) is then asked ever more
-seldom, and what it said last counts meanwhile; a file that cannot be read gives nothing. Names and formats are CrateDB's
-(``discovery.seed_hosts``, ``discovery.seed_providers``: ``file`` reads ``unicast_hosts.txt``, ``srv`` asks for SRV records
-in the order of priority and weight, ``ec2`` lists instances).
+The providers are queried repeatedly while a node looks for a master, because files and DNS records change. A failing
+provider is logged once per reason and does not affect the others. A remote provider (DNS, EC2) is then retried with
+back-off, and its last result stays in use; an unreadable file yields no addresses.
+
+Names and formats are CrateDB's: ``discovery.seed_hosts``, and ``discovery.seed_providers`` with ``file`` (reads
+``unicast_hosts.txt``), ``srv`` (SRV records by priority and weight) and ``ec2`` (lists instances).
 """
 
 from __future__ import annotations
@@ -27,14 +28,17 @@ logger = logging.getLogger(__name__)
 Address = tuple[str, int]
 DEFAULT_PORT: Final = 4300
 HOSTS_FILE: Final = "unicast_hosts.txt"
-#: Bytes of the hosts file that are read.
+#: The maximum number of bytes read from the hosts file.
 _HOSTS_FILE_BYTES_MAX: Final = 1024 * 1024
-#: Whatever ends up in a log line and in a look-up: no blanks, no control characters, and no URL.
+#: A host that is safe to log and to resolve: no whitespace, no control characters and no URL.
 _HOST: Final = re.compile(r"[^\s\x00-\x20\x7f/]{1,255}")
 
 
 def parse_address(text: str) -> Address:
-    """``host``, ``host:port``, ``[v6]`` or ``[v6]:port``. Raises ValueError."""
+    """Parse ``host``, ``host:port``, ``[v6]`` or ``[v6]:port`` into a host and port.
+
+    Raise ValueError if it is malformed.
+    """
     text = text.strip()
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
@@ -52,13 +56,13 @@ def parse_address(text: str) -> Address:
 
 
 def is_address(host: object, port: object) -> bool:
-    """Whether something that came from elsewhere can be asked for a node."""
+    """Return True if the untrusted values are a well-formed host and port."""
     return isinstance(host, str) and isinstance(port, int) and bool(_HOST.fullmatch(host)) and 0 < port < 65_536
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeedOptions:
-    """What the operator says, by setting."""
+    """The settings that configure seed discovery."""
 
     #: discovery.seed_hosts
     hosts: tuple[str, ...] = ()
@@ -66,7 +70,7 @@ class SeedOptions:
     providers: tuple[str, ...] = ()
     #: path.conf: the directory of ``unicast_hosts.txt``.
     config_path: Path | None = None
-    #: discovery.srv.query and discovery.srv.resolver (``host`` or ``host:port``; empty: the system's).
+    #: discovery.srv.query and discovery.srv.resolver (``host`` or ``host:port``; empty for the system resolver).
     srv_query: str = ""
     srv_resolver: str = ""
     #: discovery.ec2.*, without the prefix.
@@ -78,7 +82,7 @@ class SeedOptions:
 
 
 class _Provider:
-    """One source of addresses: what it said last, and when it may be asked again."""
+    """One source of seed addresses, with its cached result and its retry schedule."""
 
     def __init__(
         self, ask: Callable[[], Awaitable[Sequence[Address]]], *, is_remote: bool, fresh_s: float = 0.0
@@ -89,11 +93,14 @@ class _Provider:
         self._answer: Sequence[Address] = ()
         self._ask_at = -math.inf
         self._pause_s = limits.SEED_RETRY_FIRST_S
-        #: What was wrong when it was asked last.
+        #: The error from the last query, if any.
         self.problem: str | None = None
 
     async def addresses(self) -> Sequence[Address]:
-        """Its addresses; never raises. What is wrong is in :attr:`problem`."""
+        """Return the provider's addresses, querying it if a query is due.
+
+        Errors are stored in :attr:`problem` and never raised.
+        """
         if trio.current_time() < self._ask_at:
             return self._answer
         try:
@@ -104,7 +111,7 @@ class _Provider:
         except SeedError as error:
             self._fail(str(error))
         except Exception as error:
-            # The edge to libraries that read what strangers send; none of them says all that it raises.
+            # These libraries parse untrusted input, and none documents everything that it raises.
             self._fail(f"an answer that cannot be read ({type(error).__name__}: {error})")
         else:
             self._answer = [address for address in answer if is_address(*address)]
@@ -116,6 +123,7 @@ class _Provider:
         return self._answer
 
     def _fail(self, problem: str) -> None:
+        """Record a failed query. A remote provider backs off and keeps its last result; a local one discards it."""
         self.problem = problem
         if self._is_remote:
             self._ask_at = trio.current_time() + self._pause_s
@@ -125,7 +133,7 @@ class _Provider:
 
 
 class Seeds:
-    """All the providers of a node."""
+    """Combines the static seed hosts and all seed providers of a node."""
 
     def __init__(self, options: SeedOptions) -> None:
         self._options = options
@@ -136,12 +144,14 @@ class Seeds:
             "ec2": _Provider(self._from_ec2, is_remote=True, fresh_s=limits.SEED_EC2_FRESH_S),
         }
         self._providers = {name: known[name] for name in options.providers}
-        #: A thread that hangs is left alone when its time is over; no second one is started beside it.
+        #: A thread that hangs is abandoned at its timeout; the limiter keeps a second one from starting meanwhile.
         self._threads = {name: trio.CapacityLimiter(1) for name in known}
         self._static = self._parsed("discovery.seed_hosts", options.hosts)
 
     async def addresses(self) -> list[Address]:
-        """The addresses of this moment, without repetitions, at most ``limits.DISCOVERY_PEERS_MAX``."""
+        """Query the providers and return all current seed addresses without duplicates, at most
+        ``limits.DISCOVERY_PEERS_MAX``.
+        """
         found: dict[str, Sequence[Address]] = {}
 
         async def ask(name: str, provider: _Provider) -> None:
@@ -152,12 +162,12 @@ class Seeds:
             for name, provider in self._providers.items():
                 nursery.start_soon(ask, name, provider)
         every = [*self._static]
-        for name in self._providers:  # in the order of the setting, whoever answered first
+        for name in self._providers:  # in the configured order, not the order of replies
             every.extend(found[name])
         return list(dict.fromkeys(every))[: limits.DISCOVERY_PEERS_MAX]
 
     def _complain(self, name: str, problem: str | None) -> None:
-        """Log a problem that is new."""
+        """Log a problem with the named seed source, unless it is the one last logged. None clears it."""
         if problem is None:
             self._complaints.pop(name, None)
         elif self._complaints.get(name) != problem:
@@ -165,6 +175,7 @@ class Seeds:
             logger.warning("%s: %s", name, problem)
 
     def _parsed(self, name: str, texts: Sequence[str]) -> list[Address]:
+        """Parse the addresses from the named source, and log and skip the malformed ones."""
         addresses = []
         wrong = []
         for text in texts:
@@ -190,7 +201,7 @@ class Seeds:
         return self._parsed(str(path), [line for line in lines if line])
 
     async def _from_srv(self) -> Sequence[Address]:
-        from cratepy.cluster.srv import service_records  # dnspython is only needed by who uses it
+        from cratepy.cluster.srv import service_records  # dnspython is needed only for this provider
 
         return await service_records(self._options.srv_query, self._options.srv_resolver)
 
@@ -203,12 +214,12 @@ class Seeds:
 
 
 def _no_addresses(texts: Sequence[str]) -> str | None:
-    """What to say of them, in a line; None if there are none."""
+    """Return a one-line message that lists the invalid addresses, or None if there are none."""
     if not texts:
         return None
     more = f" and {len(texts) - 3} more" if len(texts) > 3 else ""
-    return f"no addresses of nodes: {', '.join(repr(text[:100]) for text in texts[:3])}{more}"
+    return f"invalid node addresses: {', '.join(repr(text[:100]) for text in texts[:3])}{more}"
 
 
 class SeedError(Exception):
-    """A provider gives nothing now; the message says why."""
+    """Raised when a seed provider cannot supply addresses. The message gives the reason."""

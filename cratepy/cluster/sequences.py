@@ -1,4 +1,4 @@
-"""Commands about sequences and their counters, applied to the cluster state."""
+"""Applies commands about sequences and their counters to the cluster state."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from cratepy.model.state import ClusterState
 
 
 def change_sequences(state: ClusterState, command: SequenceCommand) -> ClusterState:
+    """Create or drop sequences, or reserve or set a counter's values, and return the new state."""
     match command:
         case CreateSequence(name=name):
             if relation_exists(state, name) or any(known.name == name for known in state.all_sequences()):
@@ -43,6 +44,9 @@ def _with_counter(state: ClusterState, key: str, counter: Counter) -> ClusterSta
 
 
 def _drop(state: ClusterState, command: DropSequences) -> ClusterState:
+    """Drop the sequences. Column defaults that use them are removed with CASCADE, and otherwise raise
+    DependentObjects.
+    """
     sequences = [state.sequences[key] for key in command.keys if key in state.sequences]
     if not sequences:
         return state

@@ -1,11 +1,10 @@
-"""The cluster state service of a node: the committed state on one side, commands that change it on the other.
+"""Provides a node's view of the committed cluster state, and the way to change that state.
 
-Enter :class:`ClusterOptions` and a clock; any node takes commands and gives the last committed state it has applied. The
-service ties the parts together: data directory (lock, node id, state log), transport, discovery, coordination core and
-its driver. Appliers see every applied state in order, before it becomes visible, on the trio thread.
+The service wires together the data directory (lock, node id, state log), the transport, discovery, the coordinator and
+its driver. Appliers see every applied state in order, on the event loop, before it becomes visible.
 
-Whoever changes the cluster state asks here: :meth:`ClusterService.submit` has the master asked (``master_requests``) and waits for
-the local application.
+Any node accepts commands: :meth:`ClusterService.submit` sends one to the master (``master_requests``) and waits until
+the resulting state is applied locally.
 """
 
 from __future__ import annotations
@@ -47,6 +46,8 @@ Announcement = Callable[[Iterable[TableState], int], None]
 
 
 class _Waiter:
+    """A task's wait for a cluster state that satisfies a predicate."""
+
     def __init__(self, predicate: Callable[[ClusterState], bool]) -> None:
         self.predicate = predicate
         self.is_met = trio.Event()
@@ -54,7 +55,11 @@ class _Waiter:
 
 
 class ClusterService:
-    """See the module. The constructor takes the data directory (raises DirectoryInUse, StateDamaged); ``run`` does the rest."""
+    """A node's entry point to the cluster: it exposes the applied cluster state and submits commands to the master.
+
+    The constructor locks and opens the data directory, and may raise DirectoryInUse or StateDamaged. ``run`` starts
+    everything else.
+    """
 
     def __init__(
         self,
@@ -64,7 +69,10 @@ class ClusterService:
         files: FileSystem | None = None,
         network: Network | None = None,
     ) -> None:
-        """``files``, ``network``: the operating system's unless told otherwise."""
+        """Open the data directory and create the components.
+
+        ``files`` and ``network`` default to the operating system's.
+        """
         self._options = options
         self._clock = clock
         path = options.data_path / "nodes" / "0"
@@ -78,7 +86,7 @@ class ClusterService:
         if voters is not None:
             logger.warning("the voting configuration is %s now, as %s said", ", ".join(voters), RECOVERY_FILE)
         self.node_id = self._directory.node_id
-        #: How long copies are waited for after a full restart; for the master.
+        #: Decides, on the master, how long to wait for shard copies after a full restart.
         self.gateway = Gateway(options.gateway)
         self.transport = Transport(
             node_id=self.node_id,
@@ -90,7 +98,8 @@ class ClusterService:
             cluster_uuid=self._committed_uuid,
             network=network,
         )
-        #: Client ports told to the other nodes; the server sets them before ``run`` if they were not known before.
+        #: The client ports advertised to other nodes. The server sets them before ``run`` if they were not known
+        #: earlier.
         self.http_port = options.http_port
         self.psql_port = options.psql_port
         self._state = ClusterState(cluster_name=options.cluster_name)
@@ -122,16 +131,19 @@ class ClusterService:
             on_cut_off=lambda: self._show(self._state),
         )
 
-    # --- what everybody reads ----------------------------------------------------------------------------------------
+    # --- reading the state --------------------------------------------------------------------------------------------
 
     @property
     def state(self) -> ClusterState:
-        """The last committed state applied here; ``master_id`` is None while no master is known."""
+        """The last committed state applied on this node. Its ``master_id`` is None while no master is known."""
         return self._state
 
     @property
     def is_joined(self) -> bool:
-        """Whether a committed state was applied since the start: then reads can be answered, also without a master."""
+        """True once a committed state has been applied since the start.
+
+        From then on reads can be served, even without a master.
+        """
         return self._state.version > 0
 
     @property
@@ -140,7 +152,9 @@ class ClusterService:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether this node has no master and reaches no majority, so that no newer cluster state can be expected."""
+        """True if this node has no master and cannot reach a majority, so that no newer cluster state
+        can be expected.
+        """
         return self._isolation.is_cut_off
 
     @property
@@ -149,24 +163,32 @@ class ClusterService:
 
     @property
     def state_reserve_bytes(self) -> int:
-        """Space on the disk that is kept for further cluster states."""
+        """The disk space reserved for future cluster states."""
         return self._log.reserved_bytes
 
     @property
     def pending_changes(self) -> int:
-        """Changes that wait here for the next publication; 0 where this node is not master."""
+        """The number of changes queued for the next publication; 0 unless this node is master."""
         return 0 if self._core is None else self._core.pending_changes
 
     def add_applier(self, applier: Applier) -> None:
-        """Call ``applier(old, new)`` for every committed state before it becomes visible. It must not block or raise."""
+        """Register ``applier(old, new)`` to be called for every committed state before it becomes visible.
+
+        It must not block or raise.
+        """
         self._appliers.append(applier)
 
     def on_new_tables(self, listener: Announcement) -> None:
-        """Call ``listener(tables, version)`` for tables of a state that this node has accepted, and that may never be committed."""
+        """Register ``listener(tables, version)`` to be called with the new tables of each accepted state, which may
+        never be committed.
+        """
         self._announcements.append(listener)
 
     async def wait_for(self, predicate: Callable[[ClusterState], bool], *, timeout_s: float) -> ClusterState:
-        """The first state from now on for which the predicate holds. Raises RequestTimeout."""
+        """Return the first state, starting with the current one, that satisfies the predicate.
+
+        Raise RequestTimeout if none does in time.
+        """
         if predicate(self._state):
             return self._state
         waiter = _Waiter(predicate)
@@ -184,7 +206,10 @@ class ClusterService:
     # --- running -----------------------------------------------------------------------------------------------------
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Everything, until cancelled; started once the transport listens, which is before the node has joined."""
+        """Run all cluster components until cancelled.
+
+        The task counts as started once the transport listens, before the node has joined.
+        """
         is_stopping = trio.Event()
         try:
             async with trio.open_nursery() as nursery:
@@ -201,7 +226,12 @@ class ClusterService:
     async def _run_parts(
         self, is_stopping: trio.Event, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """The parts outlive the cancellation of ``run`` by the time it takes to tell the master; that has a deadline."""
+        """Run the transport, discovery, the driver and the monitors until ``is_stopping`` is set, then leave the
+        cluster.
+
+        They are shielded from the cancellation of ``run`` for as long as it takes to notify the master, which has a
+        deadline.
+        """
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.transport.run)
@@ -244,6 +274,7 @@ class ClusterService:
         )
 
     def _build(self, me: NodeInfo) -> tuple[Driver, Discovery]:
+        """Create the coordinator, its driver and discovery for this node, and return the last two."""
         self._core = Coordinator(
             me=me,
             term=self._log.term,
@@ -279,21 +310,26 @@ class ClusterService:
 
     @property
     def _coordination(self) -> Coordination:
-        """Of the state this node accepted last, running or not."""
+        """The coordination metadata of the last accepted state, whether or not the service is running."""
         accepted = self._log.state if self._core is None else self._core.kernel.accepted
         return accepted.coordination
 
     def _voters(self) -> tuple[str, ...]:
-        """Whose votes make a master, as far as this node knows."""
+        """Return the ids of the nodes in the last accepted voting configuration."""
         return self._coordination.accepted_config
 
     def _committed_uuid(self) -> str:
-        """The cluster this node belongs to for ever; empty before it has been in one."""
+        """Return the uuid of the cluster that this node permanently belongs to, or an empty string if it has never
+        joined one.
+        """
         coordination = self._coordination
         return coordination.cluster_uuid if coordination.is_cluster_uuid_committed else ""
 
     async def _leave(self) -> None:
-        """Tell the master, so that it does not have to find out; who is master hands over first."""
+        """Notify the master that this node is leaving, which is faster than failure detection.
+
+        A master steps down first.
+        """
         with trio.move_on_after(limits.LEAVE_TIMEOUT_S):
             if self.is_master and len(self._state.nodes) > 1:
                 self._post(StepDown())
@@ -304,23 +340,25 @@ class ClusterService:
             try:
                 await self.transport.request(leader_id, LEAVE_ACTION, Goodbye(), timeout_s=limits.LEAVE_TIMEOUT_S)
             except (Condition, CrateError) as error:
-                logger.info("the master did not hear that this node leaves: %s", error)
+                logger.info("could not notify the master that this node is leaving: %s", error)
 
     def _post(self, event: Event) -> None:
-        """Give the core an event; before it is there, there is nothing it could do about one."""
+        """Pass an event to the coordinator. The event is dropped if the coordinator does not exist yet."""
         if self._driver is not None:
             self._driver.post(event)
 
     # --- from the driver ---------------------------------------------------------------------------------------------
 
     def _apply(self, state: ClusterState) -> None:
+        """Run the appliers for a committed state and make it visible."""
         old = self._state
         assert state.version >= old.version
         visible = state if self._master.id is not None else replace(state, master_id=None)
         if state.version > old.version:
             assert self._discovery is not None
             if state.nodes != old.nodes:
-                # Not for every state: a node that is just being connected to, because it wants to join, would be forgotten again.
+                # Only when membership changes: otherwise a joining node that is still being connected to would be
+                # forgotten.
                 removed = [node for node_id, node in old.nodes.items() if node_id not in state.nodes]
                 self._discovery.keep_only(state.nodes.values(), removed)
             for applier in self._appliers:
@@ -341,6 +379,7 @@ class ClusterService:
             self._show(replace(self._state, master_id=change.leader_id))
 
     def _show(self, state: ClusterState) -> None:
+        """Make the state the visible one, and wake the waiters whose predicate it satisfies."""
         self._state = state
         for waiter in [waiter for waiter in self._waiters if waiter.predicate(state)]:
             self._waiters.remove(waiter)
@@ -350,10 +389,10 @@ class ClusterService:
     # --- commands ----------------------------------------------------------------------------------------------------
 
     async def submit(self, command: Command, *, timeout_s: float = limits.DDL_TIMEOUT_S) -> ClusterState:
-        """Have the master apply a command; the first state applied here that contains it.
+        """Have the master apply a command, and return the first locally applied state that contains it.
 
-        Raises the CrateError the command is refused with; NoMaster when there is none for a second (nothing was done);
-        PublicationTimeout when it may or may not have been done.
+        Raise the CrateError that the command is rejected with, NoMaster if there is no master for a second (nothing was
+        done), or PublicationTimeout if the outcome is unknown.
         """
         with trio.move_on_after(timeout_s) as scope:
             version = await self._requests.submit(command, scope)
@@ -361,29 +400,35 @@ class ClusterService:
         raise outcome_unknown(command, f"it was not confirmed within {timeout_s:g} s")
 
     async def require_master(self) -> None:
-        """Return while there is a master; else wait for one for a moment. Raises NoMaster: changes must be refused."""
+        """Wait briefly for a master if there is none, and raise NoMaster if none appears."""
         await self._master.required()
 
     @property
     def refuses_reads(self) -> bool:
-        """``cluster.no_master_block`` is ``all`` and there is no master."""
+        """True if there is no master and ``cluster.no_master_block`` is ``all``."""
         if self._master.id is not None:
             return False
         return (self._state.setting("cluster.no_master_block") or self._options.no_master_block) == "all"
 
     @property
     def has_lease(self) -> bool:
-        """Whether the shards of this node surely are still its own: see :mod:`cratepy.cluster.lease`. Any thread."""
+        """True if this node's shards cannot have been reassigned; see :mod:`cratepy.cluster.lease`.
+
+        Safe on any thread.
+        """
         return self._driver is not None and self._clock.monotonic() < self._driver.lease.until
 
     @property
     def may_read_by_key(self) -> bool:
-        """Whether the primaries here that have replicas may answer reads by key now. Any thread."""
+        """True if local primaries that have replicas may serve reads by key now. Safe on any thread."""
         return self.has_lease or self._answers_without_master
 
     async def wait_lease(self) -> None:
-        """Return when reads by key may be answered here. Raises NoMaster: another node may have newer rows."""
-        assert self._driver is not None, "shards are opened by its states"
+        """Wait until this node may serve reads by key.
+
+        Raise NoMaster if it may not in time, since another node may have newer rows.
+        """
+        assert self._driver is not None, "shards open only after the driver has applied a state"
         with trio.move_on_after(limits.LEASE_WAIT_S):
             while not (self.may_read_by_key or self.is_cut_off):
                 with trio.move_on_after(limits.ISOLATION_WATCH_S):
@@ -397,13 +442,15 @@ class ClusterService:
 
     @property
     def _answers_without_master(self) -> bool:
-        """It was asked for that rows are read that may be old."""
+        """True if there is no master and ``cluster.no_master_block`` is ``write``, which allows reads that may be
+        stale.
+        """
         if self._master.id is not None:
             return False
         return (self._state.setting("cluster.no_master_block") or self._options.no_master_block) == "write"
 
     async def step_down(self, heir: str | None = None) -> str:
-        """Have the master hand over; see :meth:`MasterRequests.step_down`."""
+        """Make the master hand over, and return the new master's id; see :meth:`MasterRequests.step_down`."""
         return await self._requests.step_down(heir)
 
     def _on_health(self, problem: str | None) -> None:
@@ -411,12 +458,12 @@ class ClusterService:
 
     @property
     def problem(self) -> str | None:
-        """What is wrong with this node's disk, None if it is well."""
+        """The current problem with this node's disk, or None if it is healthy."""
         return self._health.problem
 
 
 def new_node_id(clock: Clock) -> str:
-    """A node id in the form of CrateDB's: 22 characters without meaning."""
+    """Generate a random node id of 22 characters, in CrateDB's format."""
     return msgspec.json.encode(bytes.fromhex(clock.new_id().replace("-", ""))).decode().strip('"=').translate(_URL_SAFE)
 
 

@@ -1,7 +1,7 @@
-"""Commands about repositories and the snapshots that are being made, applied to the cluster state.
+"""Applies commands about repositories and running snapshots to the cluster state.
 
-In: the state and a command. Out: the next state, or a CrateError in CrateDB's words. Nothing here looks into a repository: whoever asks
-has done that.
+The functions return the next state or raise a CrateError with CrateDB's message. They never access a repository; the
+node that submits the command has already done that.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ Remembered = TypeVar("Remembered", RunningSnapshot, RunningRestore)
 def change_snapshots(
     state: ClusterState, command: PutRepository | DropRepository | BeginSnapshot | AbortSnapshot | EndSnapshot
 ) -> ClusterState:
-    """The front door of this module."""
+    """Apply a command about a repository or a snapshot, and return the new state."""
     match command:
         case PutRepository():
             return _put_repository(state, command)
@@ -54,7 +54,7 @@ def change_snapshots(
 
 
 def known_repository(state: ClusterState, name: str) -> Repository:
-    """Raises RepositoryUnknown."""
+    """Return the repository with this name. Raise RepositoryUnknown if there is none."""
     repository = state.repositories.get(name)
     if repository is None:
         raise RepositoryUnknown(f"[{name}] missing")
@@ -75,7 +75,7 @@ def _put_repository(state: ClusterState, command: PutRepository) -> ClusterState
 
 
 def _check_unused(state: ClusterState, name: str) -> None:
-    """Raises RepositoryInUse."""
+    """Raise RepositoryInUse if a running snapshot or restore uses the repository."""
     used = [
         f"{what} [{running}]"
         for what, repository, running, is_running in (
@@ -116,7 +116,7 @@ def _resolve_tables(state: ClusterState, snapshot: RunningSnapshot, whole_tables
 
 
 def running_snapshot(state: ClusterState, repository: str, name: str) -> RunningSnapshot | None:
-    """The snapshot of that name that is being made."""
+    """Return the running snapshot with this name in the repository, or None."""
     for snapshot in state.snapshots.values():
         if (snapshot.repository, snapshot.name) == (repository, name) and snapshot.is_running:
             return snapshot
@@ -135,7 +135,7 @@ def _end_snapshot(state: ClusterState, command: EndSnapshot) -> ClusterState:
 
 
 def remembered(operations: dict[str, Remembered]) -> dict[str, Remembered]:
-    """Those that run, and the newest of the others."""
+    """Return the running snapshots or restores and the most recent finished ones, dropping the rest."""
     ended = [key for key, operation in operations.items() if not operation.is_running]
     forgotten = set(ended[: -limits.SNAPSHOTS_REMEMBERED])
     return {key: operation for key, operation in operations.items() if key not in forgotten}

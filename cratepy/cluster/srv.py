@@ -1,7 +1,7 @@
-"""Seed addresses from DNS: SRV records by UDP, by TCP where the answer is too long for UDP.
+"""Looks up seed addresses in DNS SRV records, over UDP, or over TCP if the response is too long.
 
-In: a query such as ``_crate._srv.example.com`` and, if it is not the system's, a resolver. Out: addresses in the order of
-the records' priority, then weight. A module of its own because dnspython is imported only where it is used.
+The query is a name such as ``_crate._srv.example.com``. This is a separate module so that dnspython is imported only
+when it is used.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ _DNS_PORT = 53
 
 
 async def service_records(query: str, resolver_address: str) -> Sequence[Address]:
-    """The targets of the SRV records. Raises SeedError."""
+    """Return the targets of the SRV records, ordered by priority and then weight. Raise SeedError on failure.
+
+    An empty ``resolver_address`` selects the system resolver.
+    """
     if not query:
         raise SeedError("[discovery.srv.query] is not set")
     try:
@@ -31,7 +34,7 @@ async def service_records(query: str, resolver_address: str) -> Sequence[Address
     except (dns.exception.DNSException, ValueError, OSError) as error:
         raise SeedError(f"SRV {query}: {error}") from error
     records: list[Any] = sorted(answer, key=lambda r: (r.priority, -r.weight, str(r.target), r.port))
-    # A target that is the root says that there is no such service (RFC 2782).
+    # The root as a target means that there is no such service (RFC 2782).
     named = [record for record in records if len(record.target.labels) > 1 and record.port]
     if not named:
         raise SeedError(f"SRV {query}: no record names a host and a port")
@@ -39,7 +42,7 @@ async def service_records(query: str, resolver_address: str) -> Sequence[Address
 
 
 def _resolver_address(text: str) -> Address:
-    """``ip`` or ``ip:port``; the port of DNS unless said otherwise. Raises ValueError."""
+    """Parse a resolver's ``ip`` or ``ip:port``, defaulting to the DNS port. Raise ValueError if it is malformed."""
     has_port = text.rpartition("]")[2].startswith(":") if text.startswith("[") else text.count(":") == 1
     host, port = parse_address(text)
     if not dns.inet.is_address(host):

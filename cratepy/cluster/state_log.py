@@ -1,25 +1,27 @@
-"""The state log: term and accepted cluster state, durable, one record per publication. Synchronous; one thread at a time.
+"""Stores the current term and the accepted cluster state durably, as a log with one record per publication.
 
-In: terms and states. Out: the same after a restart. ``state-<n>`` holds records; the first is a whole state, each later one a
-change; the highest n counts. A record is ``magic, length, crc32c, body``; crc32c covers the place of the record in its file
-too, so that a stale or moved record never passes. Zeros follow the last record: space that is reserved::
+The calls block, and only one thread may use the log at a time.
 
-    | whole state | change | change | change | 0 0 0 0 0 0 0 0 0 0 0 0 |
-                                             ^ end                    ^ reserved
+The file ``state-<n>`` with the highest n is the current generation. Its first record is a full state and each later one
+is a diff. A record is ``magic, length, crc32c, body``. The checksum also covers the record's offset in the file, so a
+stale or misplaced record never passes. The last record is followed by reserved space, filled with zeros::
 
-Appending a change and one sync is all that a publication costs here, whatever the size of the state. The zeros are written
-before, so a sync of what overwrites them has no new size and no new block to record: it does not wait for the file system's
-journal, nor for whoever else syncs on this disk. When the changes outgrow the first record, the next generation is written: temporary file, sync, rename, sync of the directory, and only
-then the old one is deleted.
+    | full state | diff | diff | diff | 0 0 0 0 0 0 0 0 0 0 0 0 |
+                                      ^ end                     ^ reserved
 
-Every append is durable before the next begins, so only the very last record can be torn; it was never acknowledged and is
-cut off. A bad record with good ones after it, or a newest generation that does not read, is damage: the node refuses to
-start, because an older state could let it break a promise (vote twice in one term).
+A publication costs one appended diff and one fsync, whatever the size of the state. Because the zeros are written in
+advance, that fsync has no new file size or block to record, so it waits neither for the file system's journal nor for
+other writers on the disk. When the diffs outgrow the first record, the next generation is written (temporary file,
+fsync, rename, fsync of the directory), and only then is the old one deleted.
 
-A failed write or sync leaves the outcome unknown; the log is unusable from then on and the node must stop. A full disk is
-different: nothing of the record counts once the log is cut back to its last good record, durably, and read again. And it
-comes late: the reserved space is there so that tables can be dropped and settings changed when rows have filled the disk.
-Where it cannot be reserved, zeros take it; on file systems that copy on write only the cutting back helps.
+Each append is durable before the next begins, so only the last record can be torn. It was never acknowledged and is
+truncated. A bad record followed by good ones, or an unreadable newest generation, is corruption. The node then refuses
+to start, because with an older state it could vote twice in one term.
+
+After a failed write or fsync the outcome is unknown, so the log becomes unusable and the node must stop. A full disk is
+recoverable: the log is durably truncated to its last good record and read back, which undoes the write. The reserved
+space also delays that case, so that tables can be dropped and settings changed after rows have filled the disk. Where
+space cannot be preallocated, the zeros occupy it; on copy-on-write file systems only the truncation helps.
 """
 
 from __future__ import annotations
@@ -43,19 +45,23 @@ STATE_FILE: Final = re.compile(r"state-(\d+)")
 
 
 class StateDamaged(Exception):
-    """The data directory cannot be used; the message says what an operator can do."""
+    """Raised when the data directory cannot be used. The message says what the operator can do."""
 
 
 class StateLogFull(OSError):
-    """The disk is full: nothing was saved, what was saved before is as it was, and the same may be saved later."""
+    """Raised when a write fails on a full disk. The log is unchanged, and the write may be retried."""
 
 
 class Whole(msgspec.Struct, frozen=True, tag_field="$", tag="whole"):
+    """A log record with the term and a full cluster state. It starts each generation."""
+
     term: int
     state: ClusterState
 
 
 class Change(msgspec.Struct, frozen=True, tag_field="$", tag="change"):
+    """A log record with the term and the diff from the previous state, or no diff if only the term changed."""
+
     term: int
     diff: StateDiff | None
 
@@ -65,10 +71,13 @@ _record_decoder = msgspec.msgpack.Decoder(Whole | Change)
 
 
 class StateLog:
-    """Term and accepted state, durable. ``term`` and ``state`` are what was read; ``save`` adds the next."""
+    """The durable log of the term and the accepted cluster state.
+
+    ``term`` and ``state`` hold the latest saved values.
+    """
 
     def __init__(self, path: Path, *, cluster_name: str | None, files: FileSystem | None = None) -> None:
-        """Read the log in a directory, or begin one. Raises StateDamaged, OSError."""
+        """Read the log in the directory, or create an empty one. Raise StateDamaged or OSError on failure."""
         self._path = path
         self._files = RealFileSystem() if files is None else files
         self._is_usable = True
@@ -98,6 +107,7 @@ class StateLog:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def _read(self) -> None:
+        """Replay the current generation, truncate a torn last record, and open the file for appending."""
         path = self._file_path(self._generation)
         data = self._files.read(path)
         records, end = _read_records(data)
@@ -120,14 +130,18 @@ class StateLog:
             file.truncate(end)
             file.sync()
         self._use(file, first_bytes=_record_bytes(data, 0), end=end)
-        # The process before may have been killed between its write and its sync: what counts from now on must be durable.
+        # The previous process may have been killed between a write and its fsync. What was just read must be durable.
         file.sync()
         self._files.sync_directory(self._path)
 
     def _use(self, file: AppendFile, *, first_bytes: int, end: int) -> None:
+        """Make ``file`` the one that records are appended to, and reserve space in it if little is left.
+
+        ``first_bytes`` is the size of its first record, and ``end`` is the offset after its last.
+        """
         self._file = file
         self._first_bytes, self._end = first_bytes, end
-        #: Where the next generation begins.
+        #: The offset beyond which a new generation is started.
         self._renew_at = first_bytes + max(first_bytes, limits.STATE_LOG_BYTES_MIN)
         self._reserved = self._files.size(self._file_path(self._generation))
         if self.reserved_bytes < limits.STATE_LOG_RESERVE_BYTES // 2:
@@ -137,25 +151,29 @@ class StateLog:
 
     @property
     def reserved_bytes(self) -> int:
-        """Space that is there for further records, whatever else fills the disk."""
+        """The preallocated space left for further records, which is available even on a full disk."""
         return self._reserved - self._end
 
     def save(self, term: int, state: ClusterState) -> None:
-        """Durable on return. Raises StateLogFull: nothing was done.
+        """Save the term and state durably, then prepare the log for the next write.
 
-        Any other OSError leaves the outcome unknown: the log cannot be used again, the node must stop.
+        Raise StateLogFull if the disk is full; nothing was saved then. After any other OSError the outcome is unknown:
+        the log cannot be used again, and the node must stop.
         """
         self.write(term, state)
         self.prepare()
 
     def write(self, term: int, state: ClusterState, change: StateDiff | None = None) -> None:
-        """``save`` without what the next one needs. ``change``: what turns the state saved last into this one, if known."""
+        """Save the term and state durably, like ``save``, but without calling ``prepare``.
+
+        ``change`` is the diff from the last saved state, if the caller has it.
+        """
         assert self._is_usable, "the state log has failed; the node should have stopped"
         assert term >= self.term
         base = (self.state.coordination.term, self.state.version)
         assert change is None or change.base == base
         if change is None and state is not self.state and state != self.state:
-            # The same state with its configuration committed: the change is from the state to itself.
+            # The version stays the same when only the state's voting configuration has been committed.
             is_same_base = (state.coordination.term, state.version) == base
             assert not is_same_base or state.tables is self.state.tables
             change = diff(self.state, state)
@@ -168,9 +186,10 @@ class StateLog:
         self._is_usable = True
 
     def prepare(self) -> None:
-        """Make ready for the next: a new generation if it is time, and reserved space. Raises OSError, as ``save``.
+        """Prepare for the next write: start a new generation if one is due, and top up the reserved space. Raise
+        OSError like ``save``.
 
-        Nobody needs to wait for this: it takes many times as long as a record.
+        This takes many times as long as appending a record, and a publication need not wait for it.
         """
         self._is_usable = False
         if self._end > self._renew_at:
@@ -179,7 +198,7 @@ class StateLog:
             before = self._reserved
             self._reserve(0)
             if self._reserved > before:
-                self._file.sync()  # else the sync of the next record would write all the zeros
+                self._file.sync()  # otherwise the next record's fsync would write all the zeros
         self._is_usable = True
 
     def _append(self, record: bytes) -> None:
@@ -197,22 +216,28 @@ class StateLog:
         self._end += len(record)
 
     def _reserve(self, record_bytes: int) -> None:
-        """Take space for a record and for all that may have to be said on a full disk, if there is any."""
+        """Preallocate space for a record of this size plus the reserve for a full disk, as far as the disk allows."""
         self._file.reserve(self._end + record_bytes + limits.STATE_LOG_RESERVE_BYTES, is_written=True)
         self._reserved = self._files.size(self._file_path(self._generation))
 
     def _cut_back(self) -> None:
-        """Make the end of the log the end of its last good record, and make sure of it. Raises OSError: who knows what it is."""
+        """Durably truncate the log to its last good record and verify it by reading it back.
+
+        Raise OSError if that fails.
+        """
         self._file.truncate(self._end)
         self._file.sync()
         path = self._file_path(self._generation)
         data = self._files.read(path)
         if (len(data), _read_records(data)[1]) != (self._end, self._end):
-            raise OSError(f"{path} cannot be cut back to its last good record on a full disk")
+            raise OSError(f"{path} cannot be truncated to its last good record on a full disk")
         self._reserved = self._end
 
     def _has_begun_generation(self, term: int, state: ClusterState) -> bool:
-        """Whether a new generation is there; a full disk has no place for one, and the old one goes on."""
+        """Start a new generation and return True.
+
+        Return False, and keep using the old one, if there is no space or file descriptor for it.
+        """
         try:
             self._begin_generation(term, state)
         except _NoRoom:
@@ -221,7 +246,10 @@ class StateLog:
         return True
 
     def _begin_generation(self, term: int, state: ClusterState) -> None:
-        """Write the whole state to a file of its own, and only then delete the old file. Raises _NoRoom, OSError."""
+        """Write the full state to a new generation's file, and only then delete the old file.
+
+        Raise _OutOfResources or OSError on failure.
+        """
         old_file: AppendFile | None = getattr(self, "_file", None)
         record = _record(_encode(Whole(term, state)), 0)
         path = self._file_path(self._generation + 1)
@@ -238,7 +266,7 @@ class StateLog:
             file.sync()
         except OSError as error:
             file.close()
-            if old_file is None or error.errno not in FULL:  # of a sync, too: the file is no part of the log yet
+            if old_file is None or error.errno not in FULL:  # even from fsync: the file is not part of the log yet
                 raise
             self._files.unlink(temporary)
             raise _NoRoom from error
@@ -248,17 +276,18 @@ class StateLog:
         if old_file is not None:
             old_file.close()
             self._files.unlink(self._file_path(self._generation - 1))
-        self._use(file, first_bytes=len(record), end=len(record))  # what was reserved for the old one is free now
+        self._use(file, first_bytes=len(record), end=len(record))  # the old file's reserved space is free now
 
     def close(self) -> None:
         self._file.close()
 
 
 class _NoRoom(Exception):
-    """No space or no file descriptor for a new generation; the old one is untouched."""
+    """Raised when there is no disk space or file descriptor for a new generation. The old generation is untouched."""
 
 
 def _record(body: bytes, place: int) -> bytes:
+    """Frame the body as a log record that is valid at this file offset."""
     return _RECORD.pack(_MAGIC, len(body), _checksum(body, place)) + body
 
 
@@ -268,7 +297,7 @@ def _checksum(body: bytes, place: int) -> int:
 
 
 def _record_bytes(data: bytes, place: int) -> int:
-    """The size of the record that begins there, if it is whole and right; else 0."""
+    """Return the size of the record at the offset, or 0 if it is incomplete or corrupt."""
     if len(data) - place < _RECORD.size:
         return 0
     magic, length, checksum = _RECORD.unpack_from(data, place)
@@ -279,20 +308,25 @@ def _record_bytes(data: bytes, place: int) -> int:
 
 
 def _read_records(data: bytes) -> tuple[list[Whole | Change], int]:
-    """The good records from the beginning, and where they end."""
+    """Decode the valid records at the start of the data, and return them with the offset at which they end."""
     records: list[Whole | Change] = []
     place = 0
     while size := _record_bytes(data, place):
         try:
             records.append(_record_decoder.decode(data[place + _RECORD.size : place + size]))
         except msgspec.MsgspecError as error:
-            raise StateDamaged(f"a record with a right checksum cannot be read (a newer version?): {error}") from error
+            raise StateDamaged(
+                f"a state log record has a valid checksum but cannot be read (a newer version?): {error}"
+            ) from error
         place += size
     return records, place
 
 
 def _finds_record_after(data: bytes, place: int) -> bool:
-    """Whether a good record begins anywhere behind: then what is at ``place`` is damage, and not a torn end."""
+    """Return True if a valid record starts anywhere after the offset.
+
+    The bytes at the offset are then corrupt, not a torn tail.
+    """
     place = data.find(_MAGIC, place + 1)
     while place >= 0:
         if _record_bytes(data, place):

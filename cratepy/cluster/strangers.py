@@ -1,7 +1,7 @@
-"""Connections whose other side has not said yet who it is: the same for clients and for nodes.
+"""Limits the number of connections that have not yet authenticated. Client ports and the transport share it.
 
-In: their cancel scopes. Out: the end of the oldest, when there are too many: whoever means it has said it by then. To refuse the newest instead would let
-a few silent ones keep everybody out.
+When there are too many, the oldest is closed, since a real client would have authenticated by then. Refusing the newest
+instead would let a few silent connections lock all clients out.
 """
 
 from __future__ import annotations
@@ -12,13 +12,17 @@ import trio
 
 
 class Strangers:
-    """Of one port."""
+    """The unauthenticated connections of one port, oldest first."""
 
     def __init__(self) -> None:
         self._scopes: dict[int, trio.CancelScope] = {}
 
     def add(self, scope: trio.CancelScope, *, at_most: int) -> Callable[[], None]:
-        """``scope`` ends the connection; call what is returned when the other side is known or gone."""
+        """Track a new connection by the cancel scope that closes it, and cancel the oldest if there are more than
+        ``at_most``.
+
+        Call the returned function when the connection has authenticated or closed.
+        """
         key = id(scope)
         self._scopes[key] = scope
         if len(self._scopes) > at_most:

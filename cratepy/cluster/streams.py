@@ -1,11 +1,11 @@
-"""Streams of Arrow batches between two nodes, or within one: credit-bounded, closed by either side.
+"""Streams Arrow batches in order between two nodes or within one, with credit-based flow control. Either side may close
+a stream.
 
-Enter batches with one schema, leave the same batches in the same order. The sender may have ``limits.STREAM_CREDITS``
-batches on the way; each batch the receiver takes gives one back, so a slow reader stops its sender instead of filling
-memory. A module of its own because neither end knows whether a socket is between them: the two ends are tied together by four small
-functions, which a connection or the other end provides.
+The sender may have ``limits.STREAM_CREDITS`` batches in flight, and each batch that the receiver takes returns one
+credit. A slow reader therefore blocks its sender instead of filling memory. Neither end knows whether there is a socket
+between them: they are linked by four callbacks, which a connection or the other end provides.
 
-On the wire a batch is its Arrow IPC message; the schema goes ahead once, and again when it changes.
+On the wire a batch is an Arrow IPC message. The schema is sent before the first batch and again whenever it changes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Batch: TypeAlias = "pa.RecordBatch | tuple[pa.Schema, pa.Buffer]"
 
 
 class StreamSender:
-    """The sending end. One task uses it; ``finish`` must be called, also after an error."""
+    """The sending end of a stream, used by one task. ``finish`` must be called, even after an error."""
 
     def __init__(self, *, push: Callable[[Batch], None], end: Callable[[tuple[str, str] | None], None]) -> None:
         self._push = push
@@ -37,9 +37,9 @@ class StreamSender:
         self._failure: Exception | None = None
 
     async def send(self, batch: Batch) -> None:
-        """Send a batch when the receiver has room for it.
+        """Wait for a credit and send a batch.
 
-        Raises trio.BrokenResourceError if the receiver wants no more, PeerUnavailable if its node is gone.
+        Raise trio.BrokenResourceError if the receiver has closed the stream, or PeerUnavailable if its node is gone.
         """
         assert not self._is_finished
         while self._credits == 0 and self._failure is None:
@@ -52,11 +52,11 @@ class StreamSender:
         self._push(batch)
 
     async def finish(self, error: tuple[str, str] | None = None) -> None:
-        """End the stream, with (class name, message) of an error if it could not be completed. Never blocks or fails."""
+        """End the stream. If it is incomplete, pass the error's class name and message. This never blocks or fails."""
         self.finish_nowait(error)
 
     def finish_nowait(self, error: tuple[str, str] | None = None) -> None:
-        """The same for clean-up code that cannot await."""
+        """End the stream like :meth:`finish`, from clean-up code that cannot await."""
         if not self._is_finished:
             self._is_finished = True
             if self._failure is None:
@@ -67,16 +67,16 @@ class StreamSender:
         return self._is_finished
 
     def on_credit(self, count: int) -> None:
-        """The receiver took batches."""
+        """Add the credits for batches that the receiver has taken."""
         self._credits += count
         self._has_credit.set()
 
     def on_close(self) -> None:
-        """The receiver wants no more."""
+        """Record that the receiver has closed the stream, so that sends fail."""
         self._fail(trio.BrokenResourceError("the receiver closed the stream"))
 
     def on_lost(self, node_id: str) -> None:
-        """The connection broke."""
+        """Record that the connection broke, so that sends raise PeerUnavailable."""
         self._fail(PeerUnavailable(node_id, sent=True))
 
     def _fail(self, failure: Exception) -> None:
@@ -86,11 +86,11 @@ class StreamSender:
 
 
 class StreamReceiver:
-    """The receiving end. One task uses it; ``close`` must be called when it is done with, also after the end."""
+    """The receiving end of a stream, used by one task. ``close`` must be called, even after the stream has ended."""
 
     def __init__(self, key: str, *, on_closed: Callable[[str], None]) -> None:
         self.key = key
-        #: Whether somebody asked for this stream; until then it may expire.
+        #: True once a consumer has asked for this stream. Until then it may expire.
         self.is_claimed = False
         self.opened_at = 0.0
         self._on_closed = on_closed
@@ -103,9 +103,9 @@ class StreamReceiver:
         self._changed = trio.Event()
 
     async def receive(self) -> pa.RecordBatch | None:
-        """The next batch; None after the last.
+        """Wait for the next batch and return it, or None at the end of the stream.
 
-        Raises the sender's CrateError, or PeerUnavailable if its node is gone before the end was sent.
+        Raise the sender's CrateError, or PeerUnavailable if its node was lost before the end was sent.
         """
         while not self._batches and not self._is_ended and self._failure is None:
             self._changed = trio.Event()
@@ -123,7 +123,7 @@ class StreamReceiver:
         return item
 
     def close(self) -> None:
-        """Want no more: the sender's next send fails. May be called again."""
+        """Close the stream and discard buffered batches, so that the sender's next send fails. This is idempotent."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -134,7 +134,7 @@ class StreamReceiver:
 
     @property
     def is_open(self) -> bool:
-        """Whether a sender is attached."""
+        """True if a sender is attached."""
         return self._give_credit is not None
 
     @property
@@ -142,12 +142,12 @@ class StreamReceiver:
         return self._is_closed
 
     def attach(self, *, give_credit: Callable[[int], None], refuse: Callable[[], None]) -> None:
-        """A sender opened the stream."""
+        """Attach a sender, given the callbacks that return credits to it and that close its end."""
         assert not self.is_open, f"stream {self.key} was opened twice"
         self._give_credit, self._refuse = give_credit, refuse
 
     def on_batch(self, batch: Batch) -> None:
-        """Take a batch. Raises FrameError if the sender had no credit for it."""
+        """Buffer an incoming batch. Raise FrameError if the sender had no credit for it."""
         if not self._is_closed:
             if len(self._batches) >= limits.STREAM_CREDITS:
                 raise FrameError(f"stream {self.key}: a batch without credit")
@@ -155,14 +155,14 @@ class StreamReceiver:
             self._changed.set()
 
     def on_end(self, error: tuple[str, str] | None) -> None:
-        """The sender has finished. An error is raised at once, ahead of batches that were not taken yet."""
+        """Record the end of the stream. An error is raised by the next receive, ahead of any buffered batches."""
         self._is_ended = True
         if error is not None:
             self._failure = error_from_wire(*error)
         self._changed.set()
 
     def on_lost(self, node_id: str) -> None:
-        """The connection broke; a stream that had ended is not harmed."""
+        """Fail the stream because its connection broke, unless it has already ended."""
         if not self._is_ended:
             self._is_ended = True
             self._failure = PeerUnavailable(node_id, sent=True)
@@ -170,9 +170,9 @@ class StreamReceiver:
 
 
 class StreamRegistry:
-    """The receivers of a node by key: who asks first and who opens first may come in either order.
+    """The stream receivers of a node, by key. The consumer and the sender may arrive in either order.
 
-    Streams nobody asks for expire; keys of closed streams are remembered so that a late opener is refused at once.
+    Unclaimed streams expire. The keys of closed streams are remembered, so that a late sender is refused immediately.
     """
 
     def __init__(self) -> None:
@@ -180,6 +180,7 @@ class StreamRegistry:
         self._tombstones: dict[str, None] = {}
 
     def claim(self, key: str) -> StreamReceiver:
+        """Return the receiver for the key to its consumer, creating it if the sender has not opened the stream yet."""
         receiver = self._receivers.get(key)
         if receiver is None:
             receiver = self._receivers[key] = StreamReceiver(key, on_closed=self._forget)
@@ -188,7 +189,9 @@ class StreamRegistry:
         return receiver
 
     def open(self, key: str, *, now: float) -> StreamReceiver | None:
-        """The receiver for a sender that opens the key; None if it must be refused."""
+        """Return the receiver for a sender that opens the key, or None if the stream is closed, already open or over
+        the limit.
+        """
         receiver = self._receivers.get(key)
         if receiver is None:
             if key in self._tombstones or len(self._receivers) >= limits.TRANSPORT_STREAMS_MAX:
@@ -200,12 +203,13 @@ class StreamRegistry:
         return receiver
 
     def expire(self, *, now: float) -> None:
-        """Close streams that were opened long ago and claimed by nobody."""
+        """Close the streams that no consumer has claimed in time."""
         for receiver in list(self._receivers.values()):
             if not receiver.is_claimed and now - receiver.opened_at > limits.STREAM_UNCLAIMED_S:
                 receiver.close()
 
     def _forget(self, key: str) -> None:
+        """Remove a closed stream's receiver and remember its key, so that it cannot be reopened."""
         self._receivers.pop(key, None)
         self._tombstones[key] = None
         if len(self._tombstones) > limits.STREAM_TOMBSTONES_MAX:
@@ -213,14 +217,14 @@ class StreamRegistry:
 
 
 def local_stream(receiver: StreamReceiver) -> StreamSender:
-    """A sender on the same node as its receiver: batches are handed over as they are."""
+    """Return a sender attached directly to a receiver on the same node. Batches are passed without serialization."""
     sender = StreamSender(push=receiver.on_batch, end=receiver.on_end)
     receiver.attach(give_credit=sender.on_credit, refuse=sender.on_close)
     return sender
 
 
 def refused_stream() -> StreamSender:
-    """A sender whose receiver is gone already: the first send says so."""
+    """Return a sender whose receiver is already closed, so that its first send fails."""
     sender = StreamSender(push=lambda _: None, end=lambda _: None)
     sender.on_close()
     return sender

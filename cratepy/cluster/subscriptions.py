@@ -1,8 +1,9 @@
-"""Commands about subscriptions, applied to the cluster state: their mirrors follow what the publisher says of its tables.
+"""Applies commands about subscriptions to the cluster state, keeping their mirrors in step with the publisher's tables.
 
-A new table or partition there gets a mirror here, columns follow, and a partition that was dropped is dropped. A table that is
-published no more, or was dropped, stays here as an ordinary table: a mistake in one cluster does not delete a table in two. Name,
-shards and settings of a mirror are this cluster's own once it is made.
+A *mirror* is the local table or partition that receives the rows of a published one. New tables and partitions get a
+mirror, column changes are copied, and a dropped partition is dropped here too. A table that is dropped or no longer
+published stays here as an ordinary table, so that a mistake in one cluster does not delete it in both. Once a mirror
+exists, its name, shards and settings are managed by this cluster.
 """
 
 from __future__ import annotations
@@ -41,12 +42,16 @@ from cratepy.model.schema import Partition, TableDefinition
 from cratepy.model.state import ClusterState, TableState
 
 replace = msgspec.structs.replace
-#: Settings that are about the publisher's nodes, or say what it does to its rows.
+#: Prefixes of the settings that are not copied, because they concern the publisher's nodes or its handling of its own
+#: rows.
 _PUBLISHERS_OWN: Final = ("blocks.", "routing.allocation.", "retention.")
 
 
 def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoided: Collection[str]) -> ClusterState:
-    """Raises CrateError."""
+    """Create, enable, disable, synchronize or drop a subscription, and return the new state.
+
+    Raise a CrateError if that is invalid.
+    """
     match command:
         case CreateSubscription(subscription=subscription, published=published):
             if subscription.name in state.subscriptions:
@@ -84,7 +89,10 @@ def _with_subscription(state: ClusterState, subscription: Subscription) -> Clust
 def _synced(
     state: ClusterState, subscription: Subscription, published: PublishedTables, avoided: Collection[str]
 ) -> tuple[ClusterState, list[CrateError]]:
-    """The state with all that can be followed, and what cannot."""
+    """Create, update and detach the subscription's mirrors to match the published tables.
+
+    Return the new state and the errors for the tables and publications that could not be mirrored.
+    """
     if published.cluster_uuid == state.coordination.cluster_uuid:
         raise SubscriptionRefused(f"{subscription.address} is this cluster itself")
     if subscription.cluster_uuid not in ("", published.cluster_uuid):
@@ -115,7 +123,7 @@ def _synced(
 
 
 def _mirrors(state: ClusterState, subscription: str) -> dict[str, TableDefinition]:
-    """The tables of a subscription by the uuids of their sources."""
+    """Return the subscription's local tables, keyed by the uuid of their source table."""
     tables = (table.definition for table in state.tables.values())
     return _by_source(table for table in tables if table.subscription == subscription and table.is_relation)
 
@@ -125,16 +133,19 @@ def _by_source(mirrors: Iterable[TableDefinition]) -> dict[str, TableDefinition]
 
 
 def _take(mirrors: dict[str, TableDefinition], remote: TableDefinition) -> TableDefinition | None:
-    """Remove and return the mirror of a table or partition, which may have been resized since."""
+    """Remove from ``mirrors`` and return the mirror of a remote table or partition, which may have been resized since;
+    or return None.
+    """
     return next((mirrors.pop(source) for source in remote.uuids if source in mirrors), None)
 
 
 def _source(subscription: Subscription, remote: TableDefinition) -> MirrorSource:
+    """Return the `MirrorSource` for a published table. Raise SubscriptionRefused if its number of shards is invalid."""
     if (
         not 0 < remote.shards <= min(limits.TABLE_SHARDS_MAX, remote.routing_shards)
         or remote.routing_shards % remote.shards
     ):
-        raise SubscriptionRefused(f"The publisher's table '{remote.name}' has a number of shards that cannot be")
+        raise SubscriptionRefused(f"The publisher's table '{remote.name}' has an invalid number of shards")
     return MirrorSource(remote.uuid, remote.shards, remote.routing_shards, subscription.name)
 
 
@@ -145,6 +156,10 @@ def _follow_table(
     known: TableDefinition | None,
     avoided: Collection[str],
 ) -> tuple[ClusterState, TableDefinition]:
+    """Create the mirror of a published table, or update the existing mirror ``known``.
+
+    Return the new state and its definition.
+    """
     wanted = replace(remote.detached(), is_closed=False, mirror_of=_source(subscription, remote))
     if known is None:
         check_relation_name(remote.name)
@@ -178,6 +193,7 @@ def _follow_partitions(
     remotes: Sequence[TableDefinition],
     avoided: Collection[str],
 ) -> ClusterState:
+    """Create, update and drop the partitions of the mirror ``table`` to match the publisher's partitions."""
     mirrors = _by_source(state.tables[one].definition for one in partitions_of(state, table.uuid).by_oid.values())
     new, resized = [], []
     for remote in remotes:
@@ -207,7 +223,10 @@ def _follow_partitions(
 def _with_new(
     state: ClusterState, subscription: Subscription, wanted: Sequence[TableDefinition], avoided: Collection[str]
 ) -> tuple[ClusterState, list[TableDefinition]]:
-    """With these tables or partitions, under identities of this cluster."""
+    """Add and allocate these tables or partitions with new local uuids and oids.
+
+    Return the new state and their definitions.
+    """
     check_shards(state, sum(one.shards for one in wanted if not one.partitioned_by))
     made = [
         replace(
@@ -220,7 +239,7 @@ def _with_new(
 
 
 def _released(state: ClusterState, tables: Iterable[TableDefinition]) -> ClusterState:
-    """These tables and their partitions are mirrors no more."""
+    """Turn these mirrors and their partitions into ordinary tables that no longer replicate."""
     changed = {}
     for table in tables:
         for one in (table.uuid, *partitions_of(state, table.uuid).by_oid.values()):

@@ -1,8 +1,8 @@
-"""Commands about tables and their partitions, applied to the cluster state.
+"""Applies commands about tables and partitions to the cluster state.
 
-In: the state and a command. Out: the next state, or a CrateError in CrateDB's words. A partition is an entry beside its table, with
-shards, replicas and settings of its own: what changes the columns of a table touches none of its partitions, what renames, drops or
-closes it does.
+The functions return the next state or raise a CrateError with CrateDB's message. A partition has its own entry in the
+state, with its own shards, replicas and settings. Changing a table's columns leaves its partitions untouched; renaming,
+dropping or closing the table changes them too.
 """
 
 from __future__ import annotations
@@ -77,10 +77,11 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
 
 
 def check_shards(state: ClusterState, added: int) -> None:
+    """Raise BadRequest if ``added`` more shards would exceed the limit set by ``cluster.max_shards_per_node``."""
     setting = state.setting("cluster.max_shards_per_node")
     data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
     total = sum(len(table.routing) for table in state.tables.values())
-    # Before the first data node has joined there is nothing to count against.
+    # Assume one data node until the first has joined.
     allowed = int(setting or limits.SHARDS_PER_NODE_MAX) * max(data_nodes, 1)
     if total + added > allowed:
         raise BadRequest(
@@ -90,7 +91,7 @@ def check_shards(state: ClusterState, added: int) -> None:
 
 
 def _with_oids(columns: tuple[Numbered, ...], next_oid: int) -> tuple[tuple[Numbered, ...], int]:
-    """The columns or indexes with oids of their own, and the next free oid."""
+    """Number the columns or indexes with consecutive oids from ``next_oid``. Return them and the next free oid."""
     result = tuple(replace(column, oid=next_oid + index) for index, column in enumerate(columns))
     return result, next_oid + len(columns)
 
@@ -105,7 +106,9 @@ def drop_table(state: ClusterState, command: DropTable) -> ClusterState:
 
 
 def without_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
-    """Without these tables and their partitions, or without these partitions; their hidden mirrors go with them."""
+    """Drop these tables or partitions, together with their partitions, resize mirrors, privileges and identity
+    counters.
+    """
     definitions = [state.tables[uuid].definition for uuid in uuids]
     uuids = {*uuids, *(part for uuid in uuids for part in partitions_of(state, uuid).by_oid.values())}
     uuids = {*uuids, *(mirror.uuid for mirror in _mirrors(state, (state.tables[uuid].definition for uuid in uuids)))}
@@ -122,6 +125,9 @@ def without_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
 
 
 def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
+    """Merge the command's columns, sub-columns, indexes and constraints into the table's definition, and return the new
+    state.
+    """
     table = state.current(command.table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
@@ -165,7 +171,10 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
 
 
 def _grown_ordinals(before: TableDefinition, after: TableDefinition) -> TableDefinition:
-    """The definition with its new columns and sub-columns after all others, if they are not written there anyway."""
+    """Return ``after`` with ordinals that put its new columns and sub-columns last.
+
+    The ordinals are empty if that is the default order.
+    """
     paths = column_paths(after.columns)
     known = before.ordinals or tuple(column_paths(before.columns))
     seen = set(known)
@@ -176,7 +185,7 @@ def _grown_ordinals(before: TableDefinition, after: TableDefinition) -> TableDef
 def _grown_column(
     definition: TableDefinition, column: ColumnDefinition, new: DataType, command: AddColumns
 ) -> ColumnDefinition:
-    """Return the column with the new keys, the wider types and the marks that the command asks for."""
+    """Return the column with the sub-columns, widened types and type inference flags that the command adds."""
     widened = {
         keys
         for name, keys in command.widened
@@ -204,16 +213,18 @@ def _with_large_integers(column: ColumnDefinition, command: AddColumns) -> Colum
 
 
 def _merged(column: ColumnDefinition, keys: Keys, known: DataType, new: DataType, widened: Set[Keys]) -> DataType:
-    """Two writers' view of one column: parts of objects are united, anything else must agree or be ``widened``.
+    """Merge the ``known`` type at ``keys`` of a column with the ``new`` type that a writer inferred, and return the
+    result.
 
-    A type that nothing has told yet (of a key that was only NULL, of elements of ``[]``) is told by the other.
+    The sub-columns of objects are united. Other types must agree or be listed in ``widened``, or ColumnValidation is
+    raised. An undefined type (of a key that was only NULL, or of the elements of ``[]``) yields to the other type.
     """
     if known == new or new.kind == "undefined":
         return known
     if known.kind == "undefined" or (keys in widened and is_widening(known, new)):
         return new
     if is_widening(new, known) and is_guessed_at(column, keys):
-        # The writer has not heard of the widening yet. It fits its rows again to the type that it gets back.
+        # The writer has not seen the widening yet. It converts its rows again to the type that it gets back.
         return known
     if known.kind == "array" and new.kind == "array":
         assert known.element is not None
@@ -240,7 +251,10 @@ def _with_definition(state: ClusterState, definition: TableDefinition) -> Cluste
 
 
 def with_definitions(state: ClusterState, definitions: Iterable[TableDefinition]) -> ClusterState:
-    """The state with these instead of the definitions of the same uuids. Raises SQLParseError if a retention does not fit."""
+    """Replace the table definitions that have the same uuids, and increment their versions.
+
+    Raise SQLParseError if a retention policy is not valid for its new definition.
+    """
     changed = {
         new.uuid: replace(state.tables[new.uuid], definition=replace(new, version=new.version + 1))
         for new in definitions
@@ -256,19 +270,20 @@ def _partitions(state: ClusterState, table: TableState) -> list[TableDefinition]
 
 
 def _mirrors(state: ClusterState, definitions: Iterable[TableDefinition]) -> list[TableDefinition]:
-    """The hidden mirrors of those that are being resized."""
+    """Return the hidden mirror tables of those definitions that are being resized."""
     resizes = (definition.running_resize for definition in definitions)
     return [state.tables[resize.mirror_uuid].definition for resize in resizes if resize is not None]
 
 
 def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
+    """Replace a table's definition. Raise VersionConflict if the table has changed since the command was prepared."""
     definition = command.definition
     table = state.current(definition.uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{definition.name}' unknown")
     known = table.definition
     if known == replace(definition, version=known.version):
-        # It is done, by this command when its answer was lost, or by another that wanted the same.
+        # Already applied, by an earlier attempt of this command whose reply was lost, or by an equivalent command.
         return state
     if known.version != definition.version:
         raise VersionConflict(f"Relation '{known.name}' was changed by another statement at the same time")
@@ -315,6 +330,7 @@ def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) 
 
 
 def changed_settings(settings: dict[str, SettingValue], changes: dict[str, SettingValue]) -> dict[str, SettingValue]:
+    """Return the settings with the changes applied, sorted by name. A value of None removes a setting."""
     merged = {**settings, **changes}
     return {name: value for name, value in sorted(merged.items()) if value is not None}
 
@@ -342,7 +358,7 @@ def rename_table(state: ClusterState, command: RenameTable) -> ClusterState:
 
 
 def _renamed(state: ClusterState, table: TableState, name: RelationName) -> list[TableDefinition]:
-    """A table and its partitions under another name."""
+    """Return the definitions of a table, its partitions and their resize mirrors under the new name."""
     entries = (table.definition, *_partitions(state, table))
     return [replace(definition, name=name) for definition in (*entries, *_mirrors(state, entries))]
 
@@ -365,7 +381,10 @@ def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
 
 
 def _check_primaries(table: TableState) -> None:
-    """Raise ShardUnavailable if a primary is missing: rows that cannot be read may not take the place of others, or be dropped unseen."""
+    """Raise ShardUnavailable if the table is being restored or lacks a primary.
+
+    A swap must not put unreadable rows in place of others, or drop them unnoticed.
+    """
     if table.definition.restored_from is not None:
         # The restore may still fail, and then drops the table.
         raise ShardUnavailable(f"Cannot swap table {table.definition.name}: it is being restored")
@@ -389,7 +408,10 @@ def relation_exists(state: ClusterState, name: RelationName) -> bool:
 
 
 def create_partitions(state: ClusterState, command: CreatePartitions, avoided: Collection[str]) -> ClusterState:
-    """All that are missing, in one change of the state; none if there would be too many."""
+    """Create all missing partitions in one state change.
+
+    Raise BadRequest, and create none, if that would exceed a limit.
+    """
     table = state.tables.get(command.table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")

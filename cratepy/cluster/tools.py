@@ -1,8 +1,8 @@
-"""What the node tools do to a stopped node's data directory, without the questions.
+"""Implements the offline node tools that change a stopped node's data directory. The prompts are in the CLI.
 
-In: an open :class:`NodeDirectory` (so no process has it). Out: the state log with one more record, and what to tell the
-operator. Every tool is one durable write: a crash leaves the directory as it was or as it shall be. These are the last
-resort when a quorum is lost for ever; each docstring says what may be lost. Source: CrateDB's ``crate-node``, and rqlite's
+The caller holds an open :class:`NodeDirectory`, so no other process uses it. Each change to the state is one durable
+write, so a crash leaves either the old state or the new one. These tools are the last resort when a quorum is
+permanently lost, and each docstring says what may be lost. They follow CrateDB's ``crate-node``, and rqlite's
 ``peers.json`` for the recovery file.
 """
 
@@ -28,28 +28,30 @@ from cratepy.model.partitions import tables_with_shards
 from cratepy.model.state import ClusterState, Coordination, NodeInfo
 
 replace = msgspec.structs.replace
-#: In the voting configuration of a detached node: nobody has this id, so it elects nobody and bootstraps nothing.
+#: The only voter of a detached node. No node has this id, so the detached node can neither elect a master nor
+#: bootstrap.
 MUST_JOIN: Final = "{must-join-elected-master}"
 RECOVERY_FILE: Final = "peers.json"
-#: What the recovery file is called once it was used.
+#: The name that the recovery file gets once it has been applied.
 RECOVERY_FILE_USED: Final = "peers.info"
 _RECOVERY_BYTES_MAX: Final = 1024 * 1024
 _NODE_ID: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
-#: A cluster's uuid, and the part of it that a recovery file decides.
+#: The length of a cluster uuid, and of the part that is derived from the recovery file.
 _UUID_CHARS: Final = 22
 _UUID_MEMBERS_CHARS: Final = 11
 
 
 class ToolError(CrateError):
-    """A node tool cannot do what was asked; nothing was changed."""
+    """Raised when a node tool cannot do what was requested. Nothing has been changed."""
 
     code, sqlstate, label = 4000, "22023", "NodeToolException"
 
 
 def unsafe_bootstrap(log: StateLog, node_id: str, *, new_uuid: str) -> None:
-    """Make this node alone the voting configuration of a new cluster with this node's tables.
+    """Make this node the only voter of a new cluster that keeps this node's tables.
 
-    Changes that only the lost nodes had accepted are gone; nodes of the old cluster must be detached before they can join.
+    Changes that only the lost nodes had accepted are lost. Nodes of the old cluster must be detached before they can
+    join.
     """
     state = _written_state(log)
     coordination = Coordination(
@@ -63,9 +65,9 @@ def unsafe_bootstrap(log: StateLog, node_id: str, *, new_uuid: str) -> None:
 
 
 def detach_cluster(log: StateLog) -> None:
-    """Let this node join whatever cluster it finds next; by itself it elects nobody and forms none.
+    """Detach this node from its cluster, so that it joins the next cluster it finds and never forms one itself.
 
-    Its tables are those of the cluster it joins; shards here of other tables are no part of it.
+    It adopts the tables of the cluster that it joins. Its shards of other tables do not become part of that cluster.
     """
     state = _written_state(log)
     config = (MUST_JOIN,)
@@ -74,7 +76,10 @@ def detach_cluster(log: StateLog) -> None:
 
 
 def matching_settings(log: StateLog, patterns: Sequence[str]) -> list[str]:
-    """The names of persistent cluster settings by name or pattern (``*``). Raises ToolError: none matches."""
+    """Return the names of the persistent cluster settings that match a pattern (``*`` is a wildcard).
+
+    Raise ToolError if none does.
+    """
     state = _written_state(log)
     names = sorted(
         {name for name in state.settings_persistent for pattern in patterns if fnmatch.fnmatchcase(name, pattern)}
@@ -86,7 +91,10 @@ def matching_settings(log: StateLog, patterns: Sequence[str]) -> list[str]:
 
 
 def remove_settings(log: StateLog, patterns: Sequence[str]) -> list[str]:
-    """Remove persistent cluster settings by name or pattern (``*``); returns their names. Raises ToolError: none matches."""
+    """Remove the persistent cluster settings that match a pattern, and return their names.
+
+    Raise ToolError if none does.
+    """
     names = matching_settings(log, patterns)
     state = log.state
     kept = {name: value for name, value in state.settings_persistent.items() if name not in names}
@@ -95,12 +103,12 @@ def remove_settings(log: StateLog, patterns: Sequence[str]) -> list[str]:
 
 
 def shards_on_disk(path: Path) -> list[Path]:
-    """The directories of shard copies below a node's directory."""
+    """Return the directories of the shard copies under a node's directory."""
     return sorted(found for found in (path / "indices").glob("*/*/*") if found.is_dir())
 
 
 def remove_shards(path: Path) -> int:
-    """Delete all shard copies; returns how many there were. What only this node had is lost."""
+    """Delete all shard copies on disk and return their number. Data that only this node had is lost."""
     shards = shards_on_disk(path)
     if (path / "indices").exists():
         shutil.rmtree(path / "indices")
@@ -108,12 +116,12 @@ def remove_shards(path: Path) -> int:
 
 
 def remove_state(path: Path) -> None:
-    """Delete the cluster state and the node id: the node is new when it starts next."""
+    """Delete the cluster state and the node id, so that the node next starts as a new one."""
     shutil.rmtree(path / "_state")
 
 
 def shown_state(directory: NodeDirectory, log: StateLog) -> dict[str, Any]:
-    """What an operator wants to know of a node, as plain data."""
+    """Return a JSON-compatible summary of the node's identity and persisted cluster state, for an operator."""
     state, coordination = log.state, log.state.coordination
     return {
         "node_id": directory.node_id,
@@ -138,13 +146,14 @@ def shown_state(directory: NodeDirectory, log: StateLog) -> dict[str, Any]:
 
 
 def _shown_table(state: ClusterState, uuid: str) -> dict[str, Any]:
-    """The table's identity, and how many shards it has; of a partitioned one those of its partitions."""
+    """Return the table's uuid and number of shards. For a partitioned table, count its partitions and their shards."""
     entries = list(tables_with_shards(state, uuid))
     shown = {"uuid": uuid, "shards": sum(len(state.tables[entry].routing) for entry in entries)}
     return {**shown, "partitions": len(entries)} if state.tables[uuid].definition.partitioned_by else shown
 
 
 def _written_state(log: StateLog) -> ClusterState:
+    """Return the log's cluster state. Raise ToolError if the node has never been in a cluster."""
     if not log.state.version:
         raise ToolError("this node has never been in a cluster: there is no cluster state here to change")
     return log.state
@@ -157,17 +166,20 @@ class RecoveryPeer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An entry of ``peers.json``."""
 
     id: str
-    #: ``host:port`` of its transport, where it is asked for first; empty: where it was.
+    #: The node's transport ``host:port``, which is tried first. If it is empty, the last known address is used.
     address: str = ""
     non_voter: bool = False
 
 
 def recover_from_file(directory: NodeDirectory, log: StateLog) -> tuple[str, ...] | None:
-    """Take members, their addresses and the voters from ``peers.json`` in the node's directory, once; None: there is no such file.
+    """Replace the members, their addresses and the voters with those in ``peers.json``, and return the voters.
 
-    The file is put on every node that is left, while all are stopped. Changes that only lost nodes had accepted are gone. The
-    cluster gets another uuid, the same on all these nodes: if the others come back they are another cluster, and join this one
-    only after they were reset. Raises ToolError for a file that is not as it must be; then nothing was changed and the node should not start.
+    Return None if the node's directory has no such file. The file is renamed afterwards, so that it is applied once.
+
+    The operator puts the file on every surviving node while all are stopped. Changes that only the lost nodes had
+    accepted are lost. The cluster gets a new uuid, the same on all these nodes, so lost nodes that come back belong to
+    another cluster and must be reset before they can join. Raise ToolError if the file is invalid; nothing is changed
+    then, and the node should not start.
     """
     path = directory.path / RECOVERY_FILE
     files = directory.files
@@ -219,7 +231,11 @@ def recover_from_file(directory: NodeDirectory, log: StateLog) -> tuple[str, ...
 
 
 def _recovered_uuid(before: Coordination, voters: tuple[str, ...], ids: Sequence[str]) -> str:
-    """Of the old uuid and the file's nodes, so that all who get the file agree; as it is if a crash has left the file in place."""
+    """Derive the recovered cluster's uuid from the old uuid and the file's nodes, so that all nodes with the file
+    agree.
+
+    The uuid is unchanged if the file was already applied and a crash left it in place.
+    """
     members = _digest("\n".join([*voters, "", *sorted(ids)]))[:_UUID_MEMBERS_CHARS]
     if before.cluster_uuid.endswith(members) and before.committed_config == before.accepted_config == voters:
         return before.cluster_uuid
@@ -231,7 +247,7 @@ def _digest(text: str) -> str:
 
 
 def _recovered_nodes(state: ClusterState, peers: Sequence[RecoveryPeer]) -> dict[str, NodeInfo]:
-    """The file's nodes where it says they are: whom this node asks for a master."""
+    """Return the nodes listed in the recovery file, at the addresses it gives. Discovery probes them for a master."""
     nodes = {}
     for peer in peers:
         node = state.nodes.get(peer.id)

@@ -1,13 +1,12 @@
-"""The transport: requests and streams from this node to any other, by node id.
+"""Sends requests and streams from this node to any other node, addressed by node id.
 
-Enter: the addresses of peers, registered actions, requests. Leave: answers, or at once an error when the peer is gone.
-Each node opens one connection to every other and accepts one from it; what a node asks goes over the connection it
-opened, and the answers come back on it. So a node's requests never queue behind a peer's, and each side knows by its own
-connection whether it can reach the other (CrateDB: TransportService, ConnectionManager).
+Each node opens one connection to every other node and accepts one from it. A node's requests and their replies use the
+connection that it opened. So its requests never queue behind a peer's, and its own connection shows whether it can
+reach the peer (CrateDB: TransportService, ConnectionManager). A request fails immediately when the peer is gone.
 
-A connection begins with a handshake (protocol version, cluster name, node ids); a refusal says why, on both sides' logs.
-A peer that is wanted is connected again with bounded back-off. A request to the own node calls the handler directly.
-With a :class:`TransportSecurity` TLS comes before the handshake, so that a stranger gets to say nothing but that.
+A connection starts with a handshake (protocol version, cluster name, node ids), and both sides log the reason for a
+refusal. With a :class:`TransportSecurity`, TLS comes first, so an unauthenticated peer can send nothing else. Lost
+connections to peers are reopened with bounded back-off. A request to the local node calls the handler directly.
 """
 
 from __future__ import annotations
@@ -40,18 +39,18 @@ from cratepy.protocols.node.messages import MESSAGES, Hello, Refused, Welcome, d
 
 logger = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
-#: How often it is looked whether a peer is connected that is waited for.
+#: The polling interval while waiting for a peer to connect.
 _CONNECTED_POLL_S = 0.01
-#: How often expired streams and requests, and nodes of earlier versions, are looked for.
+#: The interval between checks for expired streams, expired requests and legacy nodes.
 _SWEEP_S = 5.0
 
 
 class HandshakeRefused(Condition):
-    """The peer, or this node, does not want the connection; the message says why."""
+    """Raised when either side refuses a connection during the handshake. The message gives the reason."""
 
 
 class _Peer:
-    """A node this one wants to be connected to."""
+    """A node that the transport keeps a connection to."""
 
     def __init__(self, node_id: str, address: Address) -> None:
         self.node_id = node_id
@@ -59,14 +58,17 @@ class _Peer:
         self.connection: Outgoing | None = None
         self.scope = trio.CancelScope()
         self.retry_now = trio.Event()
-        #: Set once the first attempt to connect has succeeded or failed: until then a request may wait for it.
+        #: Set once the first connection attempt has succeeded or failed. Until then, requests wait for it.
         self.was_tried = trio.Event()
-        #: Why it refused the last attempt, as it was logged.
+        #: The last logged reason for which the peer refused a connection.
         self.refusal = ""
 
 
 class Transport:
-    """See the module. Call ``run`` first; everything else from tasks of the same trio loop."""
+    """Manages the connections to other nodes, and sends and serves requests and streams over them.
+
+    Start ``run`` first, and call all other methods from the same event loop.
+    """
 
     def __init__(
         self,
@@ -84,13 +86,13 @@ class Transport:
         self.node_id = node_id
         self.cluster_name = cluster_name
         self.ephemeral_id = ephemeral_id or clock.new_id()
-        #: The port listened on, once ``run`` has started.
+        #: The listening port, once ``run`` has started.
         self.port = 0
         self._network = TcpNetwork() if network is None else network
         self._bind_host = bind_host
         self._security = security
         self._earlier_nodes = EarlierNodes(clock)
-        #: Nodes of another cluster are not talked to: their votes and states are none of this one's business.
+        #: Nodes of another cluster are refused, so that their votes and states cannot affect this one.
         self._cluster_uuid = cluster_uuid
         #: Connections that have not finished their handshake.
         self._strangers = Strangers()
@@ -108,24 +110,32 @@ class Transport:
     # --- setting up --------------------------------------------------------------------------------------------------
 
     def register(self, action: str, request_type: type, handler: Handler) -> None:
-        """Answer requests named ``action``: ``handler(source node id, request)`` gives a Struct or None.
+        """Register the handler for requests named ``action``. ``handler(source node id, request)`` returns a Struct or
+        None.
 
-        A plain function must return within microseconds, perhaps a PendingReply; a coroutine function may block. A CrateError
-        it raises, or StaleRouting, travels to the requester. Any other exception is a bug: logged, and answered as InternalError.
+        A synchronous handler must return within microseconds, possibly with a PendingReply; a coroutine handler may
+        wait. A CrateError or StaleRouting that it raises is re-raised on the requester. Any other exception is a bug:
+        it is logged and reported as InternalError.
         """
         assert action not in self._actions, f"action {action} is registered twice"
         self._actions[action] = Action(action, msgspec.msgpack.Decoder(request_type), handler)
 
     def on_connect(self, callback: Callable[[str], None]) -> None:
-        """Call with the node id after a connection to a peer was opened."""
+        """Register a callback that gets the node id whenever a connection to a peer has been opened."""
         self._on_connect.append(callback)
 
     def on_disconnect(self, callback: Callable[[str], None]) -> None:
-        """Call with the node id after my connection to a peer broke. What was in flight has failed already."""
+        """Register a callback that gets the node id whenever the connection to a peer has broken.
+
+        Requests in flight have failed by then.
+        """
         self._on_disconnect.append(callback)
 
     async def run(self, *, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Listen and keep connections until cancelled; reports the port it listens on."""
+        """Accept connections and keep peers connected until cancelled.
+
+        The listening port is reported through ``task_status``.
+        """
         listener = self._network.listen(self._bind_host, self._bind_ports)
         try:
             async with trio.open_nursery() as nursery:
@@ -151,9 +161,9 @@ class Transport:
         reply_type: type = NoneType,
         timeout_s: float = limits.REQUEST_TIMEOUT_S,
     ) -> Any:
-        """Ask a node and wait for its answer.
+        """Send a request to a node and return its decoded reply.
 
-        Raises PeerUnavailable (at once when the connection breaks), RequestTimeout, or the handler's CrateError.
+        Raise PeerUnavailable as soon as the connection breaks, RequestTimeout, or the handler's CrateError.
         """
         if node_id == self.node_id:
             return await self._request_local(action, request, timeout_s)
@@ -173,10 +183,10 @@ class Transport:
         reply_type: type,
         timeout_s: float = limits.REQUEST_TIMEOUT_S,
     ) -> PendingReply | None:
-        """:meth:`request` another node without a task: the reply gets the answer, or the error that would be raised.
+        """Send a request to another node without waiting, and return a `PendingReply` for the reply or the error.
 
-        None: nothing was sent, because the node is not connected or much is on its way; :meth:`request` waits for that. A node that
-        is silent is noticed up to ``_SWEEP_S`` after its time.
+        Return None, without sending, if the node is not connected or the connection is congested; use :meth:`request`
+        then. A timeout is detected up to ``_SWEEP_S`` late.
         """
         peer = self._peers.get(node_id)
         if peer is None or peer.connection is None:
@@ -201,14 +211,14 @@ class Transport:
                 return await answer if inspect.iscoroutine(answer) else answer
             except (CrateError, Condition):
                 raise
-            except Exception as error:  # the edge of a handler, as on a remote node
+            except Exception as error:  # treat a bug in the handler as a remote node would
                 raise report_bug(name, error) from error
         raise RequestTimeout(f"{name} was not answered by this node within {timeout_s:g} s")
 
     def notify(self, node_id: str, action: str, request: msgspec.Struct) -> bool:
-        """Send a request that nobody answers; False if the node is not connected. Never blocks.
+        """Send a one-way request without blocking. Return False if the node is not connected.
 
-        Notices to one node arrive in the order they were sent, or are lost together with the connection.
+        One-way requests to a node arrive in the order they were sent, or are lost with the connection.
         """
         assert node_id != self.node_id
         peer = self._peers.get(node_id)
@@ -217,7 +227,10 @@ class Transport:
         return peer.connection.notify(action, _encode(request))
 
     async def _first_connection(self, node_id: str) -> Outgoing:
-        """The connection to a peer that has just been named and is being connected to. Raises PeerUnavailable."""
+        """Return the connection to a peer, waiting for the first attempt if the peer is new.
+
+        Raise PeerUnavailable if there is none.
+        """
         peer = self._peers.get(node_id)
         if peer is not None:
             with trio.move_on_after(limits.TRANSPORT_CONNECT_TIMEOUT_S):
@@ -229,17 +242,24 @@ class Transport:
     # --- streams -----------------------------------------------------------------------------------------------------
 
     async def open_stream(self, node_id: str, key: str) -> StreamSender:
-        """A stream to the receiver that accepts ``key`` on that node. Raises PeerUnavailable."""
+        """Open a stream to the receiver for ``key`` on the node, and return its sending end.
+
+        Raise PeerUnavailable if it is unreachable.
+        """
         if node_id == self.node_id:
             receiver = self._streams.open(key, now=self._clock.monotonic())
             return refused_stream() if receiver is None else local_stream(receiver)
         return (await self._first_connection(node_id)).open_stream(key)
 
     def accept_stream(self, key: str) -> StreamReceiver:
-        """The receiving end of ``key``; before or after the sender opens it. Whoever accepts must close it."""
+        """Return the receiving end of the stream ``key``, whether or not the sender has opened it yet.
+
+        The caller must close it.
+        """
         return self._streams.claim(key)
 
     async def _sweep(self) -> None:
+        """Periodically expire unclaimed streams and overdue requests, and record whether a legacy node is connected."""
         while True:
             await trio.sleep(_SWEEP_S)
             self._streams.expire(now=self._clock.monotonic())
@@ -252,7 +272,7 @@ class Transport:
     # --- peers -------------------------------------------------------------------------------------------------------
 
     def connected(self, node_id: str) -> bool:
-        """Whether a request to the node could be sent now."""
+        """Return True if the node is this one or has an open connection."""
         peer = self._peers.get(node_id)
         return node_id == self.node_id or (peer is not None and peer.connection is not None)
 
@@ -262,20 +282,26 @@ class Transport:
         return 0 if peer is None or peer.connection is None else peer.connection.ping()
 
     def disconnect(self, node_id: str, reason: str) -> None:
-        """Close the connection to a peer, which fails all that waits for it. The peer is connected to again."""
+        """Close the connection to a peer, failing everything in flight on it. The transport then reconnects."""
         peer = self._peers.get(node_id)
         if peer is not None and peer.connection is not None:
             peer.connection.wire.close(reason)
 
     def messages(self, node_id: str) -> int:
-        """What the node understands, see :data:`~cratepy.protocols.node.messages.MESSAGES`."""
+        """Return the message set version that the node supports, or 1 if it is not connected.
+
+        See :data:`~cratepy.protocols.node.messages.MESSAGES`.
+        """
         peer = self._peers.get(node_id)
         if node_id == self.node_id:
             return MESSAGES
         return 1 if peer is None or peer.connection is None else peer.connection.messages
 
     async def wait_connected(self, node_id: str, *, timeout_s: float) -> bool:
-        """Whether the node can be reached, now or soon: a node that has just come is connected to in a moment."""
+        """Wait up to ``timeout_s`` for a connection to the node, and return True if there is one.
+
+        A new node takes a moment to connect.
+        """
         if self.connected(node_id):
             return True
         with trio.move_on_after(timeout_s):
@@ -285,24 +311,27 @@ class Transport:
         return self.connected(node_id)
 
     def peer_ephemeral_id(self, node_id: str) -> str | None:
-        """The incarnation of the process this node is connected to under that id."""
+        """Return the ephemeral id of the connected process that has this node id, or None if it is not connected."""
         peer = self._peers.get(node_id)
         return peer.connection.ephemeral_id if peer is not None and peer.connection is not None else None
 
     @property
     def peers(self) -> dict[str, Address]:
-        """The peers wanted and their addresses."""
+        """The addresses of the peers that the transport keeps connections to, by node id."""
         return {node_id: peer.address for node_id, peer in self._peers.items()}
 
     def keep_peers(self, addresses: Mapping[str, Address]) -> None:
-        """Want connections to exactly these nodes: new ones are opened, others closed."""
+        """Make exactly these nodes the peers: connect to new ones and disconnect from all others."""
         for node_id in [known for known in self._peers if known not in addresses]:
             self.forget_peer(node_id)
         for node_id, address in addresses.items():
             self.add_peer(node_id, address)
 
     def add_peer(self, node_id: str, address: Address) -> None:
-        """Want a connection to the node and keep it; another address than before moves the connection there."""
+        """Keep a connection to the node from now on.
+
+        If its address has changed, the next connection uses the new one.
+        """
         if node_id == self.node_id:
             return
         peer = self._peers.get(node_id)
@@ -317,13 +346,16 @@ class Transport:
         self._adopt(_Peer(node_id, address), None)
 
     def forget_peer(self, node_id: str) -> None:
-        """Close the connection to a node that is wanted no more."""
+        """Close the connection to a peer and stop reconnecting to it."""
         peer = self._peers.pop(node_id, None)
         if peer is not None:
             peer.scope.cancel()
 
     async def connect(self, address: Address) -> str:
-        """Connect to whoever listens there and keep it as a peer; its node id. Raises HandshakeRefused, OSError."""
+        """Connect to the node at the address, keep it as a peer and return its id.
+
+        Raise HandshakeRefused or OSError on failure.
+        """
         for known in self._peers.values():
             if known.address == address and known.connection is not None:
                 return known.node_id
@@ -339,17 +371,18 @@ class Transport:
         return peer_id
 
     def retry_now(self) -> None:
-        """Try all missing connections at once instead of after their back-off."""
+        """Retry all missing connections immediately, skipping their back-off."""
         for peer in self._peers.values():
             peer.retry_now.set()
 
     def _adopt(self, peer: _Peer, connection: Outgoing | None) -> None:
+        """Register a peer and start the task that keeps it connected, beginning with ``connection`` if there is one."""
         self._peers[peer.node_id] = peer
         if self._nursery is not None:
             self._nursery.start_soon(self._keep_connected, peer, connection)
 
     async def _keep_connected(self, peer: _Peer, connection: Outgoing | None = None) -> None:
-        """Connect, serve, and connect again until the peer is forgotten."""
+        """Keep a connection to the peer open, reconnecting with back-off, until the peer is removed."""
         with peer.scope:
             backoff_s = limits.RECONNECT_FIRST_S
             while True:
@@ -364,12 +397,13 @@ class Transport:
                     await peer.retry_now.wait()
                 backoff_s = min(backoff_s * 2, limits.RECONNECT_MAX_S)
         if connection is not None:
-            connection.wire.close("the peer is forgotten")
+            connection.wire.close("the peer was removed")
 
     async def _serve(self, peer: _Peer, connection: Outgoing) -> None:
+        """Run an outgoing connection until it breaks, and call the connect and disconnect callbacks."""
         if self._peers.get(peer.node_id) is not peer:
-            # Forgotten while it connected, perhaps because another attempt succeeded at the same moment.
-            connection.wire.close("the peer is forgotten")
+            # The peer was removed while connecting, perhaps because a concurrent attempt succeeded.
+            connection.wire.close("the peer was removed")
             return
         peer.connection = connection
         peer.was_tried.set()
@@ -381,7 +415,7 @@ class Transport:
             logger.info("connection to node %s ended: %s", peer.node_id, connection.wire.reason)
             self._tell(self._on_disconnect, peer.node_id)
             if self.connected(peer.node_id):
-                # Another connection was opened before this one's end was told: the last word must be true.
+                # A new connection opened before this disconnect was reported. The last callback must reflect that.
                 self._tell(self._on_connect, peer.node_id)
 
     @staticmethod
@@ -396,7 +430,7 @@ class Transport:
             peer.was_tried.set()
             return None
         except HandshakeRefused as refused:
-            if str(refused) != peer.refusal:  # it is tried again and again
+            if str(refused) != peer.refusal:  # log each reason once, since the attempt is repeated
                 logger.warning("node %s at %s:%d: %s", peer.node_id, *peer.address, refused)
             peer.refusal = str(refused)
             peer.was_tried.set()
@@ -407,7 +441,7 @@ class Transport:
     # --- handshakes --------------------------------------------------------------------------------------------------
 
     async def _open(self, address: Address, *, target_id: str) -> Outgoing:
-        """Connect and shake hands. Raises OSError, HandshakeRefused."""
+        """Open a connection to the address and perform the handshake. Raise OSError or HandshakeRefused on failure."""
         with trio.move_on_after(limits.TRANSPORT_CONNECT_TIMEOUT_S):
             wire = Wire(await self._network.connect(address))
             try:
@@ -434,6 +468,10 @@ class Transport:
         raise TimeoutError(errno.ETIMEDOUT, f"no connection to {address[0]}:{address[1]} in time")
 
     async def _say_hello(self, wire: Wire, target_id: str) -> Welcome:
+        """Perform the opening side of the handshake and return the peer's Welcome.
+
+        Raise HandshakeRefused if it refuses.
+        """
         hello = Hello(
             cluster_name=self.cluster_name,
             node_id=self.node_id,
@@ -447,7 +485,7 @@ class Transport:
         if frames[0].kind is Kind.REFUSED:
             raise HandshakeRefused(f"refused: {decode_body(frames[0].body, Refused).reason}")
         if len(frames) != 1 or frames[0].kind is not Kind.WELCOME:
-            raise FrameError(f"{frames[0].kind.name} is no answer to a hello")
+            raise FrameError(f"unexpected {frames[0].kind.name} frame in reply to the handshake")
         welcome = decode_body(frames[0].body, Welcome)
         wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
         wire.detect_silence(limits.TRANSPORT_SILENCE_S)
@@ -479,10 +517,13 @@ class Transport:
             await incoming.run()
 
     async def _shake_hands(self, wire: Wire) -> Hello | None:
-        """The hello of a peer that is welcome; None after a refusal. Raises WireBroken, FrameError."""
+        """Perform the accepting side of the handshake. Return the peer's Hello, or None after refusing the peer.
+
+        Raise WireBroken or FrameError on failure.
+        """
         frames = await wire.read()
         if len(frames) != 1 or frames[0].kind is not Kind.HELLO:
-            raise FrameError(f"{frames[0].kind.name} instead of a hello")
+            raise FrameError(f"expected a HELLO frame, got {frames[0].kind.name}")
         hello = decode_body(frames[0].body, Hello)
         reason = refusal(hello, cluster_name=self.cluster_name, node_id=self.node_id, cluster_uuid=self._cluster_uuid())
         if reason is not None:

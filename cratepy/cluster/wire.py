@@ -1,10 +1,11 @@
-"""One connection as a pipe of frames: reads decode, writes go out at once or wait their turn.
+"""Reads and writes the frames of one connection, optionally through TLS.
 
-A stream that does not block and not one of trio's, because a frame is written where it is made, without a task switch:
-``send`` tries the socket directly and only what the kernel does not take is queued; one writer task sends the queue,
-many frames per call. That is what makes a request cost tens of microseconds (measured with trio streams: twice as much).
+It uses a non-blocking stream instead of a trio stream, so that a frame is written by the code that creates it, without
+a task switch. ``send`` writes to the socket directly and queues only what the kernel does not accept. One writer task
+flushes the queue, many frames per system call. This keeps the cost of a request to tens of microseconds; trio streams
+measured twice as much.
 
-Backpressure: who makes many frames awaits :meth:`Wire.drained` between them.
+For back-pressure, code that sends many frames awaits :meth:`Wire.wait_drained` between them.
 """
 
 from __future__ import annotations
@@ -23,19 +24,23 @@ from cratepy.cluster.network import ByteStream
 from cratepy.cluster.security import SecureChannel, explain
 from cratepy.protocols.node.frames import Frame, FrameDecoder, FrameError, Kind, encode_header
 
-#: Bodies below this are joined with their header: one small copy is cheaper than a second buffer in the system call.
+#: Bodies up to this size are joined with their header: one small copy is cheaper than a second buffer in the system
+#: call.
 _JOIN_BYTES_MAX: Final = 16 * limits.KIB
 _READ_BYTES: Final = 256 * limits.KIB
-#: Buffers handed to one system call (IOV_MAX is 1,024 on Linux).
+#: The maximum number of buffers per system call (IOV_MAX is 1,024 on Linux).
 _WRITE_BUFFERS_MAX: Final = 64
 
 
 class WireBroken(Exception):
-    """The connection is gone."""
+    """Raised when the connection is closed or broken."""
 
 
 class Wire:
-    """Frames over one stream. ``send`` may be called by any task; ``read`` and ``run_writer`` by one task each."""
+    """A framed connection over one byte stream.
+
+    Any task may call ``send``; ``read`` and ``run_writer`` are for one task each.
+    """
 
     def __init__(self, stream: ByteStream) -> None:
         self._stream = stream
@@ -45,13 +50,16 @@ class Wire:
         self._writer_wakeup = trio.Event()
         self._drained = trio.Event()
         self._channel: SecureChannel | None = None
-        #: Plaintext that came with the end of the TLS handshake.
+        #: Plaintext that arrived together with the end of the TLS handshake.
         self._early = b""
         self.is_broken = False
         self.reason = ""
 
     async def secure(self, channel: SecureChannel) -> None:
-        """Shake hands by TLS; all frames after it are encrypted. Raises WireBroken, saying why if it is known."""
+        """Perform the TLS handshake, after which all frames are encrypted.
+
+        Raise WireBroken, with the reason if known, on failure.
+        """
         received = b""
         while True:
             try:
@@ -68,20 +76,24 @@ class Wire:
                 break
             received = await self._receive()
         self._channel = channel
-        # The client's side is done before the server has seen its certificate; what was refused is told by the first read.
+        # The client finishes before the server has checked its certificate, so a rejection shows up on the first read.
         self._early = self._decrypted(b"")
 
     def _say_last(self, data: bytes) -> None:
+        """Try to send a final TLS alert before closing, and ignore errors."""
         if data:
-            with contextlib.suppress(OSError):  # the alert is a courtesy
+            with contextlib.suppress(OSError):  # the alert is best effort
                 self._stream.send(memoryview(data))
 
     def detect_silence(self, timeout_s: float) -> None:
-        """Let the kernel break the connection when sent bytes stay unacknowledged that long."""
+        """Make the kernel break the connection if sent bytes stay unacknowledged for ``timeout_s`` seconds."""
         self._stream.detect_silence(timeout_s)
 
     def send(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
-        """Send a frame now, or queue it behind those that wait. Raises WireBroken; never blocks."""
+        """Send a frame without blocking, queueing what cannot be written now.
+
+        Raise WireBroken if the connection is broken.
+        """
         if self.is_broken:
             raise WireBroken(self.reason)
         header = encode_header(kind, number, body)
@@ -103,14 +115,14 @@ class Wire:
         return self._queued_bytes > limits.TRANSPORT_QUEUED_BYTES_MAX
 
     async def drained(self) -> None:
-        """Return once the bytes waiting to be sent are below the bound. Raises WireBroken."""
+        """Wait until the send queue is within its size limit. Raise WireBroken if the connection breaks."""
         while self.is_congested and not self.is_broken:
             await self._drained.wait()
         if self.is_broken:
             raise WireBroken(self.reason)
 
     async def run_writer(self) -> None:
-        """Send what is queued, until the connection breaks."""
+        """Flush the send queue whenever it has data, until the connection breaks."""
         while not self.is_broken:
             await self._writer_wakeup.wait()
             self._writer_wakeup = trio.Event()
@@ -119,7 +131,7 @@ class Wire:
                     await self._stream.wait_writable()
                     self._flush_once()
                 except (WireBroken, trio.ClosedResourceError, ValueError):
-                    # A closed socket is told as one of the three, depending on who noticed first.
+                    # A closed socket raises any of these three, depending on which layer notices first.
                     assert self.is_broken
                     return
 
@@ -135,7 +147,7 @@ class Wire:
             self._drained = trio.Event()
 
     def _write(self, buffers: list[memoryview]) -> list[memoryview]:
-        """Write what the kernel takes; return the rest."""
+        """Write as much of the buffers as the kernel accepts, and return the unwritten rest."""
         try:
             sent = self._stream.send(buffers[0]) if len(buffers) == 1 else self._stream.sendmsg(buffers)
         except BlockingIOError:
@@ -150,7 +162,10 @@ class Wire:
         return []
 
     async def read(self) -> list[Frame]:
-        """The next frames, at least one. Raises WireBroken when the connection ends, FrameError for bytes that are none."""
+        """Wait for at least one frame and return all that are complete.
+
+        Raise WireBroken when the connection ends, or FrameError for malformed data.
+        """
         while True:
             if self._early:
                 data, self._early = self._early, b""
@@ -163,13 +178,13 @@ class Wire:
                 return frames
 
     async def _receive(self) -> bytes:
-        """The next bytes of the socket, at least one. Raises WireBroken."""
+        """Wait for data on the socket and return at least one byte. Raise WireBroken when the connection ends."""
         while True:
             if self.is_broken:
                 raise WireBroken(self.reason)
             try:
                 await self._stream.wait_readable()
-                # Encrypted bytes come in small reads, so that decrypting them does not hold the event loop.
+                # Encrypted data is read in small chunks, so that decrypting it does not stall the event loop.
                 wanted = 0 if self._channel is not None else min(self.decoder.missing_bytes, 4 * limits.MIB)
                 data = self._stream.recv(max(_READ_BYTES, wanted))
             except BlockingIOError:
@@ -184,6 +199,10 @@ class Wire:
             return data
 
     def _decrypted(self, data: bytes) -> bytes:
+        """Decrypt received bytes and queue any output that TLS produces in response.
+
+        Raise WireBroken on a TLS error.
+        """
         assert self._channel is not None
         try:
             plain = self._channel.decrypt(data)
@@ -199,7 +218,7 @@ class Wire:
         return plain
 
     async def run_reader(self, on_frame: Callable[[Frame], None]) -> None:
-        """Give every frame to ``on_frame`` until the connection ends; the reason stays in ``reason``."""
+        """Call ``on_frame`` for each incoming frame until the connection ends. The cause is then in ``reason``."""
         try:
             while True:
                 for frame in await self.read():
@@ -210,7 +229,10 @@ class Wire:
             return
 
     def close(self, reason: str) -> None:
-        """Break the connection now; waiting readers and writers return. May be called again."""
+        """Close the connection immediately, discarding queued data and waking readers and writers.
+
+        This is idempotent.
+        """
         if self.is_broken:
             return
         self.is_broken, self.reason = True, reason

@@ -46,7 +46,7 @@ def created(state: ClusterState, name: str = "t", *, shards: int = 4) -> Cluster
 
 
 def started(state: ClusterState) -> ClusterState:
-    """All initializing copies report that they are open."""
+    """Return the state after all initializing copies have reported that they started."""
     opened = [
         started_command(state, table.definition.uuid, routing.shard).copies[0]
         for table in state.tables.values()

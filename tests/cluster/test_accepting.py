@@ -1,4 +1,4 @@
-"""No error of accept ends a listener, and an error that lasts neither spins nor fills the log."""
+"""Tests that no accept error stops a listener, and that a persistent error neither spins nor floods the log."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import trio.testing
 from cratepy import limits
 from cratepy.cluster.accepting import Acceptor
 
-#: Errors that accept(2) names, and one that no documentation knows.
+#: The errors that accept(2) lists, and an undocumented one.
 ERRORS = (
     *(
         errno.EPERM,
@@ -31,7 +31,7 @@ ERRORS = (
 
 
 class Refusing(socket.socket):
-    """A listener whose next calls of accept fail."""
+    """A listener whose next calls of accept fail with the given errors."""
 
     def __init__(self, errors: list[int]) -> None:
         super().__init__()
@@ -50,7 +50,7 @@ class Refusing(socket.socket):
 
 
 def _accept(listener: Refusing) -> float:
-    """Let a client come and be served all the same; how long that took, in seconds of a clock that does not wait."""
+    """Connect a client, accept it despite the errors, and return the simulated seconds that took."""
     with socket.create_connection(listener.getsockname()) as client:
 
         async def main() -> float:
@@ -73,7 +73,7 @@ def test_after_any_error_the_next_client_is_served(number: int, caplog: pytest.L
     assert os.strerror(number) in record.getMessage()
 
 
-def test_an_error_that_lasts_is_tried_again_ever_more_slowly_and_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_persistent_error_is_retried_with_back_off_and_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """Forty attempts last about a quarter of ``ACCEPT_ERROR_TOLD_S``."""
     with Refusing([errno.EMFILE] * 40) as listener:
         waited_s = _accept(listener)

@@ -1,4 +1,4 @@
-"""Where primaries go, and that data is never replaced by an empty copy."""
+"""Tests where primaries are allocated, and that data is never replaced by an empty copy."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_started_copy_is_in_sync_and_primary() -> None:
         assert routing.in_sync == (routing.primary.allocation_id,)
 
 
-def test_news_of_another_term_or_copy_starts_nothing() -> None:
+def test_a_started_report_for_another_term_or_copy_is_ignored() -> None:
     state = created(THREE)
     (good,) = started_command(state, "uuid-t", 0).copies
     for stale in (
@@ -87,7 +87,7 @@ def test_news_of_another_term_or_copy_starts_nothing() -> None:
     assert apply(once, ShardsStarted((good,))) is once
 
 
-def test_the_copy_of_a_node_that_left_waits_for_it_with_its_data() -> None:
+def test_the_copy_of_a_node_that_left_stays_in_sync_and_waits_for_the_node() -> None:
     before = started(created(THREE))
     state = with_nodes(before, node("a"), node("b"))
     for old, routing in zip(copies(before), state.tables["uuid-t"].routing, strict=True):
@@ -104,7 +104,7 @@ def test_a_node_that_comes_back_gets_its_copies_under_a_new_term() -> None:
     before = started(created(THREE))
     for state in (
         with_nodes(with_nodes(before, node("a"), node("b")), node("a"), node("b"), node("c", incarnation=2)),
-        with_nodes(before, node("a"), node("b"), node("c", incarnation=2)),  # back before its end was noticed
+        with_nodes(before, node("a"), node("b"), node("c", incarnation=2)),  # restarted before its absence was noticed
     ):
         for old, routing in zip(before.tables["uuid-t"].routing, state.tables["uuid-t"].routing, strict=True):
             if old.copies[0].node_id == "c":
@@ -121,7 +121,7 @@ def test_another_node_never_gets_an_empty_copy_of_a_shard_with_data() -> None:
     assert {copy.node_id for copy in copies(state)} <= {"a", None}
 
 
-def test_a_fresh_copy_that_never_started_is_made_anew_elsewhere() -> None:
+def test_a_new_copy_that_never_started_is_recreated_on_another_node() -> None:
     state = created(THREE)
     after = with_nodes(state, node("a"), node("b"))
     for old, new in zip(copies(state), copies(after), strict=True):
@@ -130,7 +130,7 @@ def test_a_fresh_copy_that_never_started_is_made_anew_elsewhere() -> None:
         assert (new.allocation_id == old.allocation_id) == (old.node_id != "c")
 
 
-def test_a_table_made_without_data_nodes_waits_for_the_first() -> None:
+def test_a_table_created_without_data_nodes_is_allocated_when_one_joins() -> None:
     state = created(with_nodes(ClusterState(), node("m", is_data=False)))
     assert {copy.state for copy in copies(state)} == {"unassigned"}
     state = with_nodes(state, node("m", is_data=False), node("a"))
@@ -167,8 +167,8 @@ def test_a_fresh_copy_that_failed_goes_to_another_node() -> None:
     assert copies(after)[0].allocation_id != copies(state)[0].allocation_id
 
 
-def test_shards_are_counted_as_if_nothing_had_been_counted_before() -> None:
-    """Counts are carried from state to state; whatever the order of states, they are those of the state asked about."""
+def test_cached_shard_counts_equal_a_full_recount() -> None:
+    """Counts are carried over from state to state, and must be right in whatever order the states are counted."""
     first = started(created(THREE, "t", shards=5))
     states = [THREE, first, created(first, "u", shards=3), with_nodes(first, node("a"), node("b")), first, THREE]
     for state in [*states, *reversed(states)]:
@@ -184,7 +184,7 @@ def test_shards_are_counted_as_if_nothing_had_been_counted_before() -> None:
         assert set(counts) == set(state.nodes)
 
 
-def test_new_shards_avoid_nodes_that_are_not_heard_of_as_long_as_there_are_others() -> None:
+def test_new_shards_avoid_unresponsive_nodes_as_long_as_there_are_others() -> None:
     command = CreateTable(definition=definition(shards=4))
     state = next_version(apply(THREE, command, avoided={"a"}))
     assert Counter(copy.node_id for copy in copies(state)) == {"b": 2, "c": 2}
@@ -192,7 +192,7 @@ def test_new_shards_avoid_nodes_that_are_not_heard_of_as_long_as_there_are_other
     assert Counter(copy.node_id for copy in copies(state)).keys() == {"a", "b", "c"}
 
 
-def test_a_copy_that_never_started_moves_to_a_node_that_is_heard_of() -> None:
+def test_a_copy_that_never_started_moves_to_a_responsive_node() -> None:
     state = next_version(apply(THREE, CreateTable(definition=definition(shards=3))))
     rest = {node_id: state.nodes[node_id] for node_id in ("b", "c")}
     moved = allocation.change_nodes(state, rest, avoided={"b"})

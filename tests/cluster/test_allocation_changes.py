@@ -1,4 +1,4 @@
-"""A shard copy that a rule kept from every node is assigned by the very command that lifts the rule."""
+"""Tests that a shard copy which a rule kept unassigned is assigned by the same command that lifts the rule."""
 
 from __future__ import annotations
 

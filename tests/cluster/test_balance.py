@@ -1,4 +1,4 @@
-"""Copies go where they should be, in few moves, and then stay; every move keeps a complete primary."""
+"""Tests that balancing converges in few moves, and that every move keeps an in-sync primary."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def _copies(state: ClusterState) -> list[ShardCopy]:
 
 
 def _settled(state: ClusterState) -> ClusterState:
-    """All copies that have a node are open, and old primaries have resigned."""
+    """Start all assigned copies and remove the leaving primaries, until nothing is in progress."""
     for _ in range(100):
         if all(copy.state in ("started", "unassigned") for copy in _copies(state)):
             return state
@@ -68,7 +68,7 @@ def _resigned(uuid: str, state: ClusterState, shard: int, copy: ShardCopy) -> Co
 
 
 def _balanced(state: ClusterState) -> tuple[ClusterState, int]:
-    """The state after all moves, and how many there were."""
+    """Carry out moves until the cluster is balanced, and return the state and the number of moves."""
     count = 0
     while moves := next_moves(state):
         count += len(moves)
@@ -98,19 +98,19 @@ def _cluster(*nodes: NodeInfo, shards: int = 6, replicas: int = 0) -> ClusterSta
     return _replicas(state, "t", replicas)
 
 
-def test_nothing_moves_where_all_is_well() -> None:
+def test_nothing_moves_in_a_balanced_cluster() -> None:
     assert next_moves(_settled(created(THREE, shards=6))) == []
     assert next_moves(_settled(created(with_nodes(ClusterState(), node("a"))))) == []
 
 
-def test_a_new_node_gets_its_share_and_no_more_copies_move_than_that() -> None:
+def test_a_new_node_gets_its_share_of_shards_with_the_fewest_moves() -> None:
     state = _cluster(node("a"), node("b"), shards=12)
     state, count = _balanced(with_nodes(state, node("a"), node("b"), node("c")))
     assert _on_nodes(state) == {"a": 4, "b": 4, "c": 4}
     assert count == 4
 
 
-def test_a_moved_primary_keeps_its_data_and_leads_under_a_new_term() -> None:
+def test_a_relocated_primary_is_in_sync_and_has_a_new_term() -> None:
     before = _cluster(node("a"), node("b"), shards=4)
     state, _ = _balanced(with_nodes(before, node("a"), node("b"), node("c")))
     for old, new in zip(before.tables["uuid-t"].routing, state.tables["uuid-t"].routing, strict=True):
@@ -121,7 +121,7 @@ def test_a_moved_primary_keeps_its_data_and_leads_under_a_new_term() -> None:
         assert (new.primary.allocation_id != old.copies[0].allocation_id) == has_moved
 
 
-def test_an_old_primary_counts_until_its_node_knows() -> None:
+def test_an_old_primary_stays_in_sync_until_its_node_has_seen_the_handover() -> None:
     state = with_nodes(_cluster(node("a"), shards=2), node("a"), node("b"))
     state = next_version(apply(state, MoveCopies(tuple(next_moves(state)))))
     (routing,) = (one for one in state.tables["uuid-t"].routing if len(one.copies) == 2)
@@ -136,7 +136,7 @@ def test_an_old_primary_counts_until_its_node_knows() -> None:
         (old.allocation_id, "leaving"),
     ]
     assert set(routing.in_sync) == {old.allocation_id, new.allocation_id}
-    # The new node dies at once: the old copy has everything, and leads again.
+    # The target node dies immediately. The old copy has all writes and becomes primary again.
     state = with_nodes(state, node("a"))
     leader = state.tables["uuid-t"].routing[routing.shard].copies[0]
     assert (leader.allocation_id, leader.node_id, leader.state) == (old.allocation_id, "a", "initializing")
@@ -152,7 +152,7 @@ def test_many_tables_of_one_shard_are_spread_too() -> None:
     assert count <= 6
 
 
-def test_copies_wait_while_others_are_missing_and_while_it_is_switched_off() -> None:
+def test_rebalancing_waits_while_copies_are_unassigned_or_it_is_disabled() -> None:
     state = _cluster(node("a"), node("b"), shards=8)
     grown = with_nodes(state, node("a"), node("b"), node("c"))
     assert next_moves(grown)
@@ -174,7 +174,7 @@ def test_copies_wait_while_others_are_missing_and_while_it_is_switched_off() -> 
         (lambda state: next_version(apply(state, RetireNodes(("a",)))), True),
     ],
 )
-def test_copies_leave_a_node_that_may_not_have_them(
+def test_copies_leave_a_node_that_may_not_hold_them(
     leave: Callable[[ClusterState], ClusterState], is_left: bool
 ) -> None:
     fast = {"disk": "fast"}
@@ -184,7 +184,7 @@ def test_copies_leave_a_node_that_may_not_have_them(
     assert all(copy.state == "started" for copy in _copies(state))
 
 
-def test_a_node_that_is_taken_out_keeps_what_others_have_too() -> None:
+def test_a_decommissioned_node_keeps_replicated_shards_unless_full_availability_is_required() -> None:
     state, _ = _balanced(_cluster(node("a"), node("b"), node("c"), shards=3, replicas=1))
     assert not next_moves(next_version(apply(state, RetireNodes(("a",)))))
     full = apply(state, SetClusterSettings(settings={"cluster.graceful_stop.min_availability": "full"}))
@@ -207,7 +207,7 @@ def test_copies_are_spread_over_zones_and_machines() -> None:
         assert {state.nodes[str(copy.node_id)].host for copy in routing.copies} == {"h1", "h2"}
 
 
-def test_a_forced_zone_is_left_free_for_copies_to_come() -> None:
+def test_a_replica_stays_unassigned_until_a_forced_zone_has_a_node() -> None:
     nodes = [replace(node(name), attributes={"zone": "1"}) for name in "ab"]
     forced = {f"{ALLOCATION}awareness.attributes": "zone", f"{ALLOCATION}awareness.force.zone.values": "1,2"}
     state = next_version(apply(with_nodes(ClusterState(), *nodes), SetClusterSettings(settings=forced)))
@@ -225,7 +225,7 @@ def test_limits_of_shards_per_node_hold() -> None:
     assert _on_nodes(state) == {"a": 2, "b": 2, "c": 2, None: 6}
 
 
-def test_whatever_happens_it_comes_to_rest() -> None:
+def test_balancing_converges_for_random_clusters() -> None:
     for seed in range(40):
         chance = random.Random(seed)
         state = with_nodes(ClusterState(), *(node(n) for n in "abc"))

@@ -1,4 +1,4 @@
-"""TLS from the secret of a cluster: what is refused as a secret, and nodes of earlier versions, which derive another key from it."""
+"""Tests TLS from the cluster secret: weak secrets, and legacy nodes, which derive a different key."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from cratepy.cluster.service import ClusterService
 from tests.cluster.test_service import _cluster
 
 SECRET = "correct horse battery staple"
-#: Certificate and key that earlier versions derive from SECRET, as it made them.
+#: The certificate and key that an earlier version derived from SECRET.
 EARLIER = Path(__file__).parent / "fixtures" / "earlier_secret.pem"
 
 
 class _Silent(EarlierNodes):
-    """What nodes of earlier versions say and do: nothing."""
+    """Behaves like a legacy node, which neither reports nor tracks other legacy nodes."""
 
     age_s = None  # type: ignore[assignment]
     are_expected = False
@@ -40,7 +40,7 @@ def _earlier() -> TransportSecurity:
 
 
 def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> bool:
-    """Whether both sides trust each other."""
+    """Run a TLS handshake and return True if both sides trust each other."""
     ours, theirs = SecureChannel(client, is_server=False), SecureChannel(server, is_server=True)
     sent, is_done = b"", False
     try:
@@ -53,7 +53,7 @@ def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> bool:
     return True
 
 
-def test_who_understands_whom() -> None:
+def test_handshakes_succeed_only_between_compatible_keys_of_the_same_secret() -> None:
     new, earlier, other = from_secret(SECRET), _earlier(), from_secret(SECRET + "!")
     assert new.earlier_server is not None
     assert other.earlier_server is not None
@@ -69,7 +69,7 @@ def test_who_understands_whom() -> None:
         assert not _shake_hands(client, other.earlier_server)
 
 
-def test_earlier_nodes_are_expected_for_a_while() -> None:
+def test_legacy_nodes_are_expected_for_a_limited_time() -> None:
     clock = FakeClock()
     nodes, others = EarlierNodes(clock), EarlierNodes(clock)
     assert not nodes.are_expected
@@ -95,7 +95,7 @@ def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, monkeypatch: pytest.
 
             async def start_earlier(number: int) -> None:
                 with monkeypatch.context() as patched:
-                    patched.setattr(transport, "EarlierNodes", _Silent)
+                    patched.setattr(transport, "LegacyNodeTracker", _Silent)
                     await cluster.start(number, security=_earlier())
 
             for number in range(3):
@@ -106,7 +106,7 @@ def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, monkeypatch: pytest.
                 await cluster.agree(2)
                 await cluster.start(number, security=from_secret(SECRET))
                 await cluster.agree(3)
-                if number == 1:  # the last earlier one may go and come back
+                if number == 1:  # the last legacy node may leave and come back
                     await cluster.stop(2)
                     await cluster.agree(2)
                     await start_earlier(2)
@@ -127,13 +127,13 @@ def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, monkeypatch: pytest.
         ("x9" * 100_000 + "kYmSZTY59LiSqkyCoQrFILqjVtGRra/7", "well-known words"),
     ],
 )
-def test_what_can_be_guessed(secret: str, why: str) -> None:
+def test_weak_secrets_are_detected_with_the_reason(secret: str, why: str) -> None:
     found = weakness(secret)
     assert why in found
     assert bool(why) == bool(found)
 
 
-def test_a_secret_that_can_be_guessed_is_for_clusters_that_have_it(tmp_path: Path) -> None:
+def test_only_an_existing_cluster_may_use_a_weak_secret(tmp_path: Path) -> None:
     weak = from_secret("passwordpassword")
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""What every command does to the state, and how it refuses, in CrateDB's words."""
+"""Tests the effect of each command on the cluster state, and the CrateDB messages that reject it."""
 
 from __future__ import annotations
 
@@ -95,7 +95,9 @@ def _columns(*columns: ColumnDefinition) -> AddColumns:
         ),
     ],
 )
-def test_a_command_that_cannot_be_done_says_why(command: Command, error: type[CrateError], message: str) -> None:
+def test_an_invalid_command_is_rejected_with_the_reason(
+    command: Command, error: type[CrateError], message: str
+) -> None:
     with pytest.raises(error) as raised:
         apply(WITH_V, command)
     assert raised.value.message.startswith(message)
@@ -104,7 +106,7 @@ def test_a_command_that_cannot_be_done_says_why(command: Command, error: type[Cr
 @pytest.mark.parametrize(
     "command",
     [
-        CreateTable(definition=definition()),  # the same table again: the answer to the first try was lost
+        CreateTable(definition=definition()),  # the same table again, as after a lost reply
         CreateTable(definition=definition(uuid="2"), if_not_exists=True),
         DropTable(name=RelationName("doc", "x"), if_exists=True),
         _columns(_column("a", INTEGER)),
@@ -115,7 +117,7 @@ def test_a_command_that_cannot_be_done_says_why(command: Command, error: type[Cr
         SetClusterSettings(settings={"x": None}),
     ],
 )
-def test_a_command_that_has_nothing_to_do_gives_the_same_state(command: Command) -> None:
+def test_a_command_without_effect_returns_the_same_state(command: Command) -> None:
     assert apply(WITH_V, command) is WITH_V
 
 
@@ -144,7 +146,7 @@ def test_two_writers_that_saw_the_same_new_key_agree() -> None:
         apply(once, _columns(_column("c", TEXT)))
 
 
-def test_new_parts_of_an_object_are_united_with_those_of_another_writer() -> None:
+def test_new_sub_columns_are_merged_with_those_of_another_writer() -> None:
     state = apply(WITH_T, _columns(_column("o", object_of((Field("x", BIGINT),)))))
     inner = object_of((Field("y", TEXT), Field("z", object_of((Field("deep", TEXT),)))))
     state = apply(state, AddColumns(table_uuid="uuid-t", object_fields=(_column("o", inner),)))
@@ -177,7 +179,7 @@ def test_a_replaced_view_keeps_its_oid() -> None:
     assert apply(state, DropView(names=(V,))).views == {}
 
 
-def test_schemas_are_dropped_with_what_is_in_them_only_by_cascade() -> None:
+def test_a_schema_with_contents_is_dropped_only_with_cascade() -> None:
     state = apply(WITH_T, CreateSchema(name="s1"))
     with pytest.raises(SchemaAlreadyExists, match="Schema 's1' already exists"):
         apply(state, CreateSchema(name="s1"))
@@ -228,7 +230,7 @@ def test_indexes_take_their_oids_from_the_counter_of_columns() -> None:
     assert [(i.name, i.oid) for i in table.definition.indexes] == [("ft", max(columns) + 1), ("b", max(columns) + 2)]
 
 
-def test_an_analyzer_made_again_replaces_the_old_one_and_tables_keep_theirs() -> None:
+def test_recreating_an_analyzer_replaces_it_and_tables_keep_the_old_one() -> None:
     first, second = AnalyzerDefinition(name="mine"), AnalyzerDefinition(name="mine", tokenizer="whitespace")
     state = apply(THREE, CreateAnalyzer(first))
     state = apply(state, CreateTable(definition=msgspec.structs.replace(definition(), analyzers=(first,))))
@@ -241,7 +243,7 @@ def test_an_analyzer_made_again_replaces_the_old_one_and_tables_keep_theirs() ->
         apply(state, DropAnalyzer("other"))
 
 
-def test_sub_columns_that_come_later_stand_last_in_the_ordinals() -> None:
+def test_sub_columns_added_later_come_last_in_the_ordinals() -> None:
     state = apply(WITH_T, _columns(_column("o", object_of((Field("x", BIGINT),))), _column("n", TEXT)))
     first = column_paths(state.tables["uuid-t"].definition.columns)
     assert state.tables["uuid-t"].definition.ordinals == ()
@@ -250,7 +252,7 @@ def test_sub_columns_that_come_later_stand_last_in_the_ordinals() -> None:
     assert apply(state, command).tables["uuid-t"].definition.ordinals == (*first, "o['b']", "o['b']['c']", "z")
 
 
-def test_what_no_value_has_told_yet_is_told_by_the_next() -> None:
+def test_an_undefined_type_is_replaced_by_the_next_inferred_type() -> None:
     unknown, told = array_of(UNDEFINED), array_of(INTEGER)
     state = apply(WITH_T, _columns(_column("x", unknown)))
     state = apply(state, _columns(_column("x", told)))
@@ -270,7 +272,7 @@ def test_the_last_dropped_tables_are_remembered(monkeypatch: pytest.MonkeyPatch)
     assert state.dropped == ("uuid-t2", "uuid-t3")
 
 
-def test_a_changed_definition_takes_the_place_of_the_version_it_was_made_from() -> None:
+def test_a_changed_definition_replaces_the_version_it_was_derived_from() -> None:
     known = WITH_T.tables["uuid-t"].definition
     wanted = msgspec.structs.replace(known, columns=known.columns[:1])
     command = ChangeTable(definition=wanted)
@@ -303,8 +305,8 @@ def test_two_tables_exchange_their_names(drops_source: bool) -> None:
 
 
 @pytest.mark.parametrize(("source", "target"), [("t", "u"), ("u", "t")])
-def test_no_table_without_all_of_its_primaries_takes_part_in_a_swap(source: str, target: str) -> None:
-    """With drop_source the rows that can be read would go, and those that cannot stay."""
+def test_a_table_with_a_missing_primary_cannot_be_swapped(source: str, target: str) -> None:
+    """With drop_source, the readable rows would be dropped and the unreadable ones kept."""
     state = started(created(WITH_T, "u"))
     routing = state.tables["uuid-t"].routing[2]
     failed = ShardFailed(

@@ -1,4 +1,6 @@
-"""Replicas: who becomes primary, what counts as complete, and where copies go; also at random, against what must always hold."""
+"""Tests primary promotion, the in-sync set and replica placement, including random histories checked against
+invariants.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,7 @@ def _start(state: ClusterState, copy: ShardCopy, shard: int = 0) -> ClusterState
 
 
 def _complete(replicas: str, state: ClusterState = THREE) -> ClusterState:
-    """A table of one shard of which all copies that can be are started."""
+    """Create a table with one shard, and start all copies that can be assigned."""
     state = _table(state, replicas)
     while waiting := [copy for copy in _routing(state).copies if copy.state == "initializing"]:
         state = _start(state, waiting[0])
@@ -65,7 +67,7 @@ def _stale(state: ClusterState, copy: ShardCopy, **changes: Any) -> CopyStale:
     return msgspec.structs.replace(stale, **changes)
 
 
-def test_replicas_are_made_when_the_primary_is_there_and_on_other_nodes() -> None:
+def test_replicas_are_assigned_to_other_nodes_once_the_primary_has_started() -> None:
     state = _table(THREE, "2")
     assert [copy.state for copy in _routing(state).copies] == ["initializing", "unassigned", "unassigned"]
     state = _complete("2")
@@ -75,13 +77,13 @@ def test_replicas_are_made_when_the_primary_is_there_and_on_other_nodes() -> Non
 
 
 @pytest.mark.parametrize(("replicas", "copies"), [("0", 1), ("0-1", 2), ("0-all", 3), ("1", 2), ("5", 6)])
-def test_there_are_as_many_as_the_table_asks_for(replicas: str, copies: int) -> None:
+def test_a_shard_has_as_many_copies_as_the_table_requests(replicas: str, copies: int) -> None:
     routing = _routing(_complete(replicas))
     assert len(routing.copies) == copies
     assert sum(copy.state == "started" for copy in routing.copies) == min(copies, 3)
 
 
-def test_a_complete_replica_takes_over_and_the_old_primary_is_waited_for() -> None:
+def test_an_in_sync_replica_is_promoted_and_the_old_primary_is_waited_for() -> None:
     before = _complete("1")
     first, second = _routing(before).copies
     state = with_nodes(before, *(node(n) for n in "abc" if n != first.node_id))
@@ -101,7 +103,7 @@ def test_a_complete_replica_takes_over_and_the_old_primary_is_waited_for() -> No
     assert _routing(elsewhere).copies[1].state == "initializing"
 
 
-def test_a_replica_that_is_not_complete_never_takes_over() -> None:
+def test_a_replica_that_is_not_in_sync_is_never_promoted() -> None:
     state = _start(_table(THREE, "1"), _routing(_table(THREE, "1")).copies[0])
     state = next_version(change_nodes(state, state.nodes))
     primary, replica = _routing(state).copies
@@ -111,7 +113,7 @@ def test_a_replica_that_is_not_complete_never_takes_over() -> None:
     assert _routing(state).primary is None
 
 
-def test_a_complete_copy_that_has_just_come_back_leads_if_the_primary_goes() -> None:
+def test_a_recovering_in_sync_copy_is_promoted_if_the_primary_is_lost() -> None:
     state = _complete("1")
     primary, replica = _routing(state).copies
     state = with_nodes(state, *(node(n, incarnation=2 if n == replica.node_id else 1) for n in "abc"))
@@ -128,7 +130,7 @@ def test_a_complete_copy_that_has_just_come_back_leads_if_the_primary_goes() -> 
     assert _routing(state).primary_term == 2
 
 
-def test_only_the_primary_of_the_term_goes_on_without_a_copy() -> None:
+def test_only_the_current_primary_may_mark_a_copy_stale() -> None:
     state = _complete("1")
     replica = _routing(state).copies[1]
     for changes in ({"primary_term": 0}, {"primary_allocation_id": "another"}):
@@ -139,7 +141,7 @@ def test_only_the_primary_of_the_term_goes_on_without_a_copy() -> None:
     assert apply(after, _stale(after, replica)).tables[UUID].routing[0].in_sync == _routing(after).in_sync
 
 
-def test_a_copy_that_was_left_behind_never_leads() -> None:
+def test_a_stale_copy_is_never_promoted() -> None:
     state = _complete("1")
     primary, replica = _routing(state).copies
     state = next_version(apply(state, _stale(state, replica)))
@@ -205,7 +207,7 @@ def _check(before: ShardRouting, after: ShardRouting) -> None:
 
 
 @pytest.mark.parametrize("replicas", ["0", "1", "2", "0-all"])
-def test_whatever_happens_only_complete_copies_lead(replicas: str) -> None:
+def test_only_in_sync_copies_become_primary_in_random_histories(replicas: str) -> None:
     for seed in range(60):
         chance = random.Random(f"{replicas}/{seed}")
         state = _table(with_nodes(THREE, *(node(n) for n in "abcd")), replicas)
@@ -215,8 +217,11 @@ def test_whatever_happens_only_complete_copies_lead(replicas: str) -> None:
             _check(before, _routing(state))
 
 
-def test_copies_made_by_commands_of_one_state_have_names_of_their_own() -> None:
-    """The master applies a batch of commands under one version. Of two copies with one name, one would be complete without a file."""
+def test_copies_created_within_one_state_version_have_unique_allocation_ids() -> None:
+    """The master applies a batch of commands under one version.
+
+    If two copies shared an id, an empty one would count as in sync.
+    """
     start = _complete("1", with_nodes(THREE, *(node(n) for n in "abcde")))
     for seed in range(200):
         chance, state = random.Random(seed), start
@@ -230,7 +235,7 @@ def test_copies_made_by_commands_of_one_state_have_names_of_their_own() -> None:
             _check(before, _routing(state))
 
 
-def test_a_copy_that_could_not_lead_is_made_anew_once_another_one_does() -> None:
+def test_a_copy_that_failed_as_primary_is_rebuilt_once_another_primary_has_started() -> None:
     state = _complete("1")
     first, damaged = _routing(state).copies
     state = with_nodes(state, *(node(n) for n in "abc" if n != first.node_id))

@@ -1,4 +1,4 @@
-"""Differences are small, give the new state exactly, and refuse any other base."""
+"""Tests that state diffs are small, reproduce the new state exactly and reject any other base."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def _over_the_wire(change: StateDiff) -> StateDiff:
         ClusterState(),
     ],
 )
-def test_a_difference_gives_the_new_state_and_leaves_the_old_one_as_it_is(new: ClusterState) -> None:
+def test_a_diff_reproduces_the_new_state_and_leaves_the_old_one_unchanged(new: ClusterState) -> None:
     new = next_version(new)
     before = msgspec.msgpack.encode(WITH_T)
     patched = patch(WITH_T, _over_the_wire(diff(WITH_T, new)))
@@ -78,7 +78,7 @@ def test_a_difference_gives_the_new_state_and_leaves_the_old_one_as_it_is(new: C
     assert msgspec.msgpack.encode(WITH_T) == before
 
 
-def test_a_changed_shard_does_not_change_the_state_it_was_changed_from() -> None:
+def test_patching_a_shard_routing_does_not_modify_the_old_state() -> None:
     old = created(THREE)
     new = started(old)
     before = msgspec.msgpack.encode(old)
@@ -86,7 +86,7 @@ def test_a_changed_shard_does_not_change_the_state_it_was_changed_from() -> None
     assert msgspec.msgpack.encode(old) == before
 
 
-def test_what_was_taken_away_is_gone() -> None:
+def test_a_diff_removes_views_and_settings() -> None:
     full = apply(
         apply(WITH_T, CreateView(view=ViewDefinition(VIEW, 0, "x", "c"))), SetClusterSettings(settings={"x": 1})
     )
@@ -94,13 +94,13 @@ def test_what_was_taken_away_is_gone() -> None:
     assert patch(full, _over_the_wire(diff(full, empty))) == empty
 
 
-def test_a_difference_to_another_state_is_refused() -> None:
+def test_a_diff_against_another_state_is_rejected() -> None:
     new = next_version(created(WITH_T, "u"))
     with pytest.raises(BaseMismatch):
         patch(new, diff(WITH_T, new))
 
 
-def test_one_shard_of_a_thousand_is_a_small_message() -> None:
+def test_the_diff_for_one_shard_of_a_thousand_is_small() -> None:
     state = started(created(THREE, "t", shards=1000))
     state = with_nodes(state, node("a"), node("b"))
     state = with_nodes(state, node("a"), node("b"), node("c"))
@@ -110,10 +110,10 @@ def test_one_shard_of_a_thousand_is_a_small_message() -> None:
     assert len(msgspec.msgpack.encode(new)) > 100_000
 
 
-def test_tables_are_nothing_to_look_through_for_the_garbage_collector() -> None:
-    """With 10,000 shards it took 30 ms, on the event loop or beside it, each time it looked through everything."""
+def test_table_states_are_not_tracked_by_the_garbage_collector() -> None:
+    """If they were tracked, each full collection would stall the event loop for 30 ms at 10,000 shards."""
     state = started(created(created(THREE, "t"), "u"))
-    gc.collect()  # tuples are let go of when it has seen what they hold
+    gc.collect()  # a tuple is untracked once a collection has seen its contents
     for table in state.tables.values():
         for part in (table, table.definition, *table.definition.columns, *table.routing, *copies(state)):
             assert not gc.is_tracked(part)

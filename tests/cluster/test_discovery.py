@@ -1,4 +1,4 @@
-"""Addresses as operators write them, and who bootstraps a cluster when."""
+"""Tests the parsing of addresses, and which nodes bootstrap a cluster and when."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ def test_an_address_may_leave_out_its_port(text: str, address: tuple[str, int]) 
 
 
 @pytest.mark.parametrize("text", ["", ":4300", "host:x", "host:0", "host:70000", "[::1", "[::1]4300"])
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_a_malformed_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):
         parse_address(text)
 
 
-def test_a_patient_node_waits_for_all_named_nodes() -> None:
+def test_bootstrapping_first_waits_for_all_named_nodes() -> None:
     assert bootstrap_config(["a", "b", "c"], me=A, known=[B], is_patient=True) is None
     assert bootstrap_config(["a", "b", "c"], me=A, known=[C, B], is_patient=True) == ("a", "b", "c")
 
 
-def test_a_majority_is_enough_in_the_end_and_the_missing_keep_their_place() -> None:
+def test_a_majority_eventually_suffices_and_missing_nodes_get_placeholders() -> None:
     assert bootstrap_config(["a", "b", "c"], me=A, known=[], is_patient=False) is None
     found = bootstrap_config(["a", "b", "c"], me=A, known=[B], is_patient=False)
     assert found == ("a", "b", f"{PLACEHOLDER}c")

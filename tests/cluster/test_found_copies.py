@@ -1,4 +1,4 @@
-"""What the master does with the copies that nodes find on their disks, in a cluster of two data nodes."""
+"""Tests how the master handles the copies that nodes find on their disks, in a cluster of two data nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""After a full restart copies are made elsewhere only when the nodes that are expected have had their time."""
+"""Tests that after a full restart, copies are rebuilt elsewhere only once the wait for the expected nodes is over."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ def nodes(data: int, others: int = 0) -> list[NodeInfo]:
         ),
     ],
 )
-def test_the_gate_opens(options: GatewayOptions, moments: list[tuple[float, int, bool]]) -> None:
+def test_the_gateway_opens_when_enough_nodes_have_joined_or_the_time_is_up(
+    options: GatewayOptions, moments: list[tuple[float, int, bool]]
+) -> None:
     gateway = Gateway(options)
     for now, count, is_open in moments:
         assert gateway.is_open(nodes(count), now) is is_open, now
@@ -41,7 +43,7 @@ def test_nodes_without_data_count_only_for_the_older_settings() -> None:
     assert Gateway(GatewayOptions(recover_after_nodes=2)).is_open(nodes(1, 1), 0)
 
 
-def test_a_cluster_that_was_running_waits_for_nobody() -> None:
+def test_a_cluster_that_was_already_running_does_not_wait() -> None:
     gateway = Gateway(GatewayOptions(expected_data_nodes=3))
     gateway.open()
     assert gateway.is_open(nodes(1), 0)

@@ -1,4 +1,4 @@
-"""The probe of a node's disk: what it says when the disk fails, hangs, and comes back."""
+"""Tests what the disk health monitor reports when the disk fails, hangs and recovers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def _heard(heard: list[str | None], count: int) -> None:
         await trio.lowlevel.checkpoint()
 
 
-def test_a_failing_disk_is_told_once_and_its_recovery_too(tmp_path: Path) -> None:
+def test_a_disk_failure_and_the_recovery_are_each_reported_once(tmp_path: Path) -> None:
     heard: list[str | None] = []
     results = iter([None, errno.ENOSPC, errno.EIO, errno.EIO, None, None])
 
@@ -43,7 +43,7 @@ def test_a_failing_disk_is_told_once_and_its_recovery_too(tmp_path: Path) -> Non
     assert heard == [f"a write to {tmp_path} failed: Input/output error", None]
 
 
-def test_a_disk_that_hangs_is_told_while_it_hangs(tmp_path: Path) -> None:
+def test_a_hanging_disk_is_reported_while_it_hangs(tmp_path: Path) -> None:
     heard: list[str | None] = []
     goes_on = threading.Event()
 

@@ -1,4 +1,4 @@
-"""A node knows how long its shards surely are its own: never longer than others wait before they take them."""
+"""Tests that a node's lease never outlasts the time that other nodes wait before they take over its shards."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cratepy.limits import LEASE_S
 THREE = (("a", "b", "c"),) * 2
 
 
-def test_a_follower_counts_from_the_question_and_from_what_its_master_knew() -> None:
+def test_a_followers_lease_starts_at_the_check_minus_the_age_that_the_master_reports() -> None:
     lease = Lease("b")
     lease.renew("a", THREE)
     assert lease.until == -math.inf
@@ -22,12 +22,12 @@ def test_a_follower_counts_from_the_question_and_from_what_its_master_knew() -> 
     assert lease.until == -math.inf, "another master has not said anything yet"
 
 
-def test_an_answer_may_be_to_the_oldest_question() -> None:
+def test_a_reply_is_attributed_to_the_oldest_unanswered_check() -> None:
     lease = Lease("b")
     lease.ask("a", 10.0)
     lease.ask("a", 11.0)
     lease.hear("a")
-    lease.hear("a")  # late, and to nothing that is known
+    lease.hear("a")  # a late reply that matches no outstanding check
     lease.renew("a", THREE)
     assert lease.until == 10.0 + LEASE_S
 

@@ -1,4 +1,4 @@
-"""A directory has one owner, keeps its node id, and is not for older versions."""
+"""Tests that a node directory has one owner and keeps its node id."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ALTER TABLE … REROUTE: what it does, and why it refuses; full disks and the tables on them."""
+"""Tests ALTER TABLE … REROUTE and its errors, and the table blocks caused by full disks."""
 
 from __future__ import annotations
 
@@ -57,15 +57,15 @@ def test_a_move_is_cancelled() -> None:
         ("allocate_replica", {"on": "b"}, "all copies of .* are already assigned"),
     ],
 )
-def test_what_cannot_be_done_is_refused_with_the_reason(action: str, options: dict[str, Any], message: str) -> None:
+def test_an_impossible_reroute_is_rejected_with_the_reason(action: str, options: dict[str, Any], message: str) -> None:
     with pytest.raises(SQLParseError, match=message):
         _reroute(_table(TWO), action, **options)
 
 
-def test_an_old_copy_leads_only_if_the_loss_is_accepted() -> None:
+def test_a_stale_copy_is_promoted_only_if_data_loss_is_accepted() -> None:
     state = _table(TWO, 1)
     primary, replica = state.tables["uuid-t"].routing[0].copies
-    # The replica's node goes, the primary goes on without it, and then the primary's node goes for ever.
+    # The replica's node leaves, the primary marks it stale, and then the primary's node is lost for good.
     state = with_nodes(state, node(str(primary.node_id)))
     from tests.cluster.test_balance import _resigned
 
@@ -80,7 +80,7 @@ def test_an_old_copy_leads_only_if_the_loss_is_accepted() -> None:
     assert leader.allocation_id == replica.allocation_id
 
 
-def test_an_empty_copy_leads_only_if_the_loss_is_accepted() -> None:
+def test_an_empty_primary_is_allocated_only_if_data_loss_is_accepted() -> None:
     state = with_nodes(_table(TWO), node("b"))
     assert _homes(state) == [(None, "unassigned")]
     with pytest.raises(SQLParseError, match="No data"):
@@ -95,7 +95,7 @@ def _is_blocked(state: ClusterState) -> bool:
     return state.tables["uuid-t"].definition.settings.get("blocks.read_only_allow_delete") is True
 
 
-def test_tables_on_a_disk_that_is_about_to_be_full_take_no_rows_until_there_is_room() -> None:
+def test_tables_on_a_nearly_full_disk_are_blocked_until_it_has_space_again() -> None:
     state = _table(TWO)
     for level, blocked in (("low", False), ("high", False), ("flood_stage", True), ("high", True), ("low", False)):
         state = next_version(apply(state, DiskFilled("a", level)))
@@ -104,23 +104,23 @@ def test_tables_on_a_disk_that_is_about_to_be_full_take_no_rows_until_there_is_r
     assert next_version(apply(state, DiskFilled("a", ""))).full_disks == {}
 
 
-def test_tables_take_rows_again_when_the_full_disk_is_another_tables_or_gone() -> None:
+def test_a_table_is_unblocked_when_none_of_its_copies_is_on_a_full_disk() -> None:
     state = _table(TWO, 1)
     for node_id in ("a", "b"):
         state = next_version(apply(state, DiskFilled(node_id, "flood_stage")))
-    # The copy on a is moved to c, which has room; then b has room again.
+    # The copy on a moves to c, which has space. Then b has space again.
     moved = with_nodes(state, node("a"), node("b"), node("c"))
     moved = _settled(_reroute(moved, "move", "a", target="c"))
     assert {home for home, _ in _homes(moved)} == {"b", "c"}
     assert _is_blocked(moved)
     assert not _is_blocked(apply(moved, DiskFilled("b", "")))
-    # Or both nodes go, and the tables are read and written where they are made again.
+    # Alternatively, both full nodes leave the cluster.
     state = with_nodes(state, node("b"))
     assert _is_blocked(state)
     assert not _is_blocked(with_nodes(state, node("c")))
 
 
-def test_a_table_takes_rows_again_as_soon_as_it_has_left_the_full_disk():
+def test_a_table_is_unblocked_as_soon_as_it_has_left_the_full_disk():
     state = next_version(apply(_table(TWO), DiskFilled("a", "flood_stage")))
     moving = _reroute(state, "move", "a", target="b")
     assert _is_blocked(moving)
@@ -130,7 +130,7 @@ def test_a_table_takes_rows_again_as_soon_as_it_has_left_the_full_disk():
     assert not _is_blocked(moved)
 
 
-def test_a_primary_that_is_cancelled_counts_until_its_node_knows() -> None:
+def test_a_cancelled_primary_stays_in_sync_until_its_node_has_seen_the_handover() -> None:
     before = _table(TWO, 1)
     old, replica = before.tables["uuid-t"].routing[0].copies
     routing = _reroute(before, "cancel", str(old.node_id), allows_primary=True).tables["uuid-t"].routing[0]

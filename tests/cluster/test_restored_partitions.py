@@ -1,4 +1,4 @@
-"""A partition is restored into an existing table exactly if its rows are right there."""
+"""Tests that a partition is restored into an existing table exactly when its rows are valid there."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ WAIT = "WITH (wait_for_completion = true)"
 PLAIN = "(a INT, b TEXT, d INT)"
 GENERATED = "(a INT, b TEXT, d INT GENERATED ALWAYS AS a / {})"
 FULLTEXT = "(a INT, b TEXT INDEX USING FULLTEXT WITH (analyzer = '{}'), d INT)"
-#: The table in the snapshot, what is done to it before the snapshot, the table that replaces it, and the refusal.
+#: Each case: the table in the snapshot, a statement run before the snapshot, the table that replaces it, and the
+#: expected error.
 OTHER_TABLES = (
     ("(a INT, b TEXT, d INT, PRIMARY KEY (a, d))", "", "(a INT, b TEXT, d INT, PRIMARY KEY (b, d))", "primary key"),
     ("(a INT, b TEXT, d INT, PRIMARY KEY (a, d))", "", "(a INT, b TEXT, d INT, PRIMARY KEY (d, a))", "primary key"),
@@ -34,7 +35,7 @@ OTHER_TABLES = (
 
 
 async def restore_partition(node: LocalNode, snapshot: str) -> str:
-    """Return the refusal, or an empty string."""
+    """Restore the partition and return the error message, or an empty string on success."""
     try:
         await node.sql(f"RESTORE SNAPSHOT r.{snapshot} TABLE t PARTITION (d = 1) {WAIT}")
     except RestoreIncompatible as error:
@@ -42,7 +43,7 @@ async def restore_partition(node: LocalNode, snapshot: str) -> str:
     return ""
 
 
-def test_another_table_takes_a_partition_only_if_it_gives_the_files_the_same_meaning(tmp_path: Path) -> None:
+def test_a_partition_is_restored_into_another_table_only_if_the_definitions_are_compatible(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
         for number, (saved, change, existing, expected) in enumerate(OTHER_TABLES):
@@ -62,7 +63,7 @@ def test_another_table_takes_a_partition_only_if_it_gives_the_files_the_same_mea
     run_local_script(script, tmp_path)
 
 
-def test_a_table_takes_its_own_partition_back_after_it_has_grown(tmp_path: Path) -> None:
+def test_a_partition_is_restored_into_its_own_table_after_schema_changes(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
         await node.sql(

@@ -1,4 +1,4 @@
-"""RESTORE SNAPSHOT in the cluster state: all of its tables come or none, and they go together if one shard cannot be had."""
+"""Tests that RESTORE SNAPSHOT adds all its tables or none, and drops them together if one shard fails."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def _begun(state: ClusterState, *tables: RestoredTable) -> ClusterState:
     return next_version(apply(state, _command(*tables)))
 
 
-def test_restored_tables_lead_under_terms_above_those_of_their_rows(state: ClusterState) -> None:
+def test_restored_primaries_get_a_higher_term_than_their_rows(state: ClusterState) -> None:
     begun = _begun(state, _restored("one"), _restored("two"))
     assert {routing.primary_term for routing in begun.tables["new-one"].routing} == {8}
     assert restore_outcome(begun, begun.restores["1"]) is None
@@ -78,13 +78,13 @@ def test_restored_tables_lead_under_terms_above_those_of_their_rows(state: Clust
     assert [done.tables[uuid].definition.restored_from for uuid in ("new-one", "new-two")] == [None, None]
 
 
-def test_one_name_that_is_taken_refuses_all(state: ClusterState) -> None:
+def test_one_name_conflict_rejects_the_whole_restore(state: ClusterState) -> None:
     for second in ("old", "one"):
         with pytest.raises(RelationAlreadyExists):
             apply(state, _command(_restored("one"), _restored(second, uuid="other")))
 
 
-def test_a_shard_that_no_node_can_get_takes_all_tables_of_the_restore_along(state: ClusterState) -> None:
+def test_a_shard_that_cannot_be_restored_drops_all_tables_of_the_restore(state: ClusterState) -> None:
     begun = _begun(state, _restored("one"), _restored("two"))
     for _ in range(limits.ALLOCATION_RETRIES_MAX):
         assert restore_outcome(begun, begun.restores["1"]) is None
@@ -111,7 +111,7 @@ def test_dropping_its_tables_ends_a_restore(state: ClusterState) -> None:
     assert restore_outcome(dropped, dropped.restores["1"]) == "its tables were dropped"
 
 
-def test_a_table_that_no_disk_had_room_for_gets_a_node_when_there_is_some(state: ClusterState) -> None:
+def test_a_restored_table_is_allocated_once_a_disk_has_space(state: ClusterState) -> None:
     full = apply(apply(state, DiskFilled("a", "high")), DiskFilled("b", "flood_stage"))
     begun = _begun(full, _restored("one"))
     assert homeless_shard(begun, begun.restores["1"]) == "[doc.one][0]"
@@ -145,7 +145,7 @@ def _part(value: str, uuid: str) -> RestoredTable:
 DAY = ColumnDefinition(oid=1, name="day", type=INTEGER)
 
 
-def test_partitions_join_a_table_that_is_there_if_its_columns_are_the_same(state: ClusterState) -> None:
+def test_partitions_are_added_to_an_existing_table_with_the_same_columns(state: ClusterState) -> None:
     parent = RestoredTable(definition=_parted("p", "new-p", DAY), may_join=True)
     first = _begun(state, parent, _part("1", "part-1"))
     first = next_version(apply(started(first), EndRestore(id="1")))
@@ -182,7 +182,7 @@ def _refused(
         apply(state, command)
 
 
-def test_a_repository_stays_as_it_is_while_it_is_used(state: ClusterState) -> None:
+def test_a_repository_cannot_be_changed_while_it_is_in_use(state: ClusterState) -> None:
     changed = replace(REPOSITORY, settings={"location": "x"})
     _refused(state, PutRepository(repository=REPOSITORY), RepositoryAlreadyExists)
     _refused(state, PutRepository(repository=REPOSITORY, replaced=changed), VersionConflict)
@@ -197,7 +197,7 @@ def test_a_repository_stays_as_it_is_while_it_is_used(state: ClusterState) -> No
     _refused(gone, BeginSnapshot(_snapshot("2")), RepositoryUnknown)
 
 
-def test_the_state_remembers_a_few_snapshots_that_have_ended_and_none_that_was_stopped(state: ClusterState) -> None:
+def test_the_state_keeps_a_few_finished_snapshots_and_no_aborted_ones(state: ClusterState) -> None:
     for number in range(limits.SNAPSHOTS_REMEMBERED + 5):
         state = apply(state, BeginSnapshot(_snapshot(str(number))))
         state = apply(state, EndSnapshot(id=str(number), state="FAILED", ended_ms=1, reason="x"))

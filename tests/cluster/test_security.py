@@ -1,4 +1,4 @@
-"""The transport with TLS: who has the secret or the authority's certificate gets in, nobody else says a word."""
+"""Tests that the transport with TLS admits only nodes that have the secret or a certificate from the authority."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def _listening(*securities: TransportSecurity | None) -> AsyncIterator[lis
 
 @pytest.fixture(scope="module")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Two authorities, a node's certificate of each: made by openssl, as an operator would."""
+    """Create two authorities and a node certificate from each, with openssl as an operator would."""
     path = tmp_path_factory.mktemp("pki")
 
     def openssl(*arguments: str) -> None:
@@ -73,7 +73,7 @@ def _of(certificates: dict[str, Path], name: str, authority: str = "") -> Transp
 
 
 def _talks(a: TransportSecurity | None, b: TransportSecurity | None) -> str:
-    """What the second node answers the first, or why it does not."""
+    """Send a request from the first node to the second, and return the reply or the reason for the refusal."""
 
     async def main() -> str:
         async with _listening(a, b) as (first, second):
@@ -87,11 +87,11 @@ def _talks(a: TransportSecurity | None, b: TransportSecurity | None) -> str:
     return trio.run(main)
 
 
-def test_who_knows_the_secret_gets_in() -> None:
+def test_nodes_with_the_same_secret_connect() -> None:
     assert _talks(from_secret(SECRET), from_secret(SECRET)) == "hello"
 
 
-def test_certificates_of_one_authority_get_in(certificates: dict[str, Path]) -> None:
+def test_nodes_with_certificates_from_the_same_authority_connect(certificates: dict[str, Path]) -> None:
     assert _talks(_of(certificates, "ours"), _of(certificates, "ours")) == "hello"
 
 
@@ -141,7 +141,9 @@ def test_streams_and_large_answers_pass_through_tls() -> None:
     trio.run(main)
 
 
-def test_noise_and_silence_before_the_handshake_cost_a_bounded_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_garbage_or_silence_before_the_handshake_ends_the_connection_in_bounded_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(limits, "TRANSPORT_HANDSHAKE_TIMEOUT_S", 0.2)
 
     async def main() -> None:
@@ -159,7 +161,9 @@ def test_noise_and_silence_before_the_handshake_cost_a_bounded_time(monkeypatch:
 
 
 @pytest.mark.parametrize("security", [None, from_secret(SECRET)], ids=["plaintext", "TLS"])
-def test_the_silent_do_not_keep_nodes_out(security: TransportSecurity | None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_connections_do_not_lock_nodes_out(
+    security: TransportSecurity | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "TRANSPORT_STRANGERS_MAX", 3)
     monkeypatch.setattr(limits, "TRANSPORT_HANDSHAKE_TIMEOUT_S", 60)
 
@@ -182,6 +186,6 @@ def test_missing_files_are_refused(tmp_path: Path) -> None:
         from_files(certificate=tmp_path / "c", key=tmp_path / "k", authority=tmp_path / "a")
 
 
-def test_loopback_is_what_only_this_machine_reaches() -> None:
+def test_loopback_addresses_are_recognized() -> None:
     assert [is_loopback(host) for host in ("127.0.0.1", "127.9.9.9", "::1", "localhost")] == [True] * 4
     assert [is_loopback(host) for host in ("0.0.0.0", "10.0.0.1", "::", "example.com")] == [False] * 4

@@ -1,4 +1,4 @@
-"""Seed providers against the real thing where there is one: a file, a DNS server on loopback, an EC2 endpoint's answers."""
+"""Tests the seed providers against a real file, a DNS server on loopback and a mock EC2 endpoint."""
 
 from __future__ import annotations
 
@@ -30,14 +30,17 @@ QUERY = "_crate._srv.example.com."
 
 @pytest.fixture(autouse=True)
 def only_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing here may ask another machine: neither for credentials nor through a proxy."""
+    """Keep the tests from contacting other machines, for credentials or through a proxy."""
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     for name in ("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"):
         monkeypatch.delenv(name, raising=False)
 
 
 class DnsServer:
-    """SRV records over UDP and TCP on one port of loopback; ``is_long`` answers UDP with "too long, ask by TCP"."""
+    """Serves SRV records over UDP and TCP on one loopback port.
+
+    With ``is_long``, UDP replies are marked as truncated.
+    """
 
     def __init__(
         self, records: list[str], *, is_long: bool = False, garble: Callable[[bytes], bytes] = lambda answer: answer
@@ -107,14 +110,14 @@ def _addresses(options: SeedOptions) -> list[Address]:
     return trio.run(Seeds(options).addresses)
 
 
-def test_a_list_is_parsed_once_and_bad_entries_are_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_host_list_is_parsed_once_and_bad_entries_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     seeds = Seeds(SeedOptions(hosts=("a:4301", "[::1]", "b", "c:x", "a:4301")))
     for _ in range(2):
         assert trio.run(seeds.addresses) == [("a", 4301), ("::1", 4300), ("b", 4300)]
     assert caplog.text.count("discovery.seed_hosts") == 1
 
 
-def test_the_file_is_read_anew_each_time(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_hosts_file_is_reread_each_time(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     seeds = Seeds(SeedOptions(providers=("file",), config_path=tmp_path))
     assert trio.run(seeds.addresses) == []
     assert "unicast_hosts.txt" in caplog.text
@@ -124,7 +127,7 @@ def test_the_file_is_read_anew_each_time(tmp_path: Path, caplog: pytest.LogCaptu
     assert trio.run(seeds.addresses) == []
 
 
-def test_srv_records_come_by_priority_and_weight() -> None:
+def test_srv_records_are_ordered_by_priority_and_weight() -> None:
     records = ["20 1 4303 c.example.com.", "10 1 4302 b.example.com.", "10 9 4301 a.example.com."]
     with _dns(records) as server:
         found = _addresses(SeedOptions(providers=("srv",), srv_query=QUERY, srv_resolver=f"127.0.0.1:{server.port}"))
@@ -132,7 +135,7 @@ def test_srv_records_come_by_priority_and_weight() -> None:
     assert server.asked == ["udp"]
 
 
-def test_an_answer_too_long_for_udp_is_asked_for_by_tcp() -> None:
+def test_a_truncated_udp_reply_is_retried_over_tcp() -> None:
     with _dns(["1 1 4301 a.example.com."], is_long=True) as server:
         found = _addresses(SeedOptions(providers=("srv",), srv_query=QUERY, srv_resolver=f"127.0.0.1:{server.port}"))
     assert found == [("a.example.com", 4301)]
@@ -147,7 +150,7 @@ def test_an_answer_too_long_for_udp_is_asked_for_by_tcp() -> None:
         (QUERY, "not-an-ip", "must be an IP address"),
     ],
 )
-def test_what_dns_cannot_answer_is_told_and_harmless(
+def test_dns_failures_are_logged_and_do_not_affect_other_seeds(
     query: str, resolver: str, words: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with _dns([]) as server:
@@ -183,7 +186,7 @@ def _ec2(
             self.wfile.write(answer.encode() if answers is None else answers[min(len(requests), len(answers)) - 1])
 
         def log_message(self, *_: object) -> None:
-            """Quiet."""
+            """Suppress request logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     thread = threading.Thread(target=server.serve_forever)
@@ -215,7 +218,7 @@ def test_ec2_lists_running_instances_by_tag_zone_and_group() -> None:
     assert [last["Filter.3.Name"], last["Filter.3.Value.1"]] == [["tag:role"], ["node"]]
 
 
-def test_an_ec2_that_refuses_is_told_and_harmless(caplog: pytest.LogCaptureFixture) -> None:
+def test_ec2_errors_are_logged_and_yield_no_seeds(caplog: pytest.LogCaptureFixture) -> None:
     with _ec2(status=403) as (endpoint, _):
         assert _addresses(_ec2_options(endpoint)) == []
         assert _addresses(_ec2_options(endpoint, host_type="mac")) == []
@@ -247,7 +250,7 @@ def _described(inner: str) -> bytes:
         ),
     ],
 )
-def test_no_answer_of_ec2_ends_anything(answer: bytes) -> None:
+def test_a_malformed_ec2_response_does_not_affect_other_seeds(answer: bytes) -> None:
     with _ec2(answers=[answer]) as (endpoint, requests):
         options = _ec2_options(endpoint, groups="db")
         options = dataclasses.replace(options, hosts=("here:4300",))
@@ -255,7 +258,7 @@ def test_no_answer_of_ec2_ends_anything(answer: bytes) -> None:
         assert len(requests) == 1
 
 
-def test_an_ec2_that_never_ends_its_list_is_read_to_a_bound() -> None:
+def test_endless_ec2_pagination_stops_at_the_limit() -> None:
     pages = [
         _described(
             f"<reservationSet>{_INSTANCE.format(id=1, group='db')}</reservationSet><nextToken>{number}</nextToken>"
@@ -267,7 +270,7 @@ def test_an_ec2_that_never_ends_its_list_is_read_to_a_bound() -> None:
         assert len(requests) <= limits.SEED_EC2_PAGES_MAX + 1
 
 
-def test_a_provider_that_fails_is_asked_ever_more_seldom_and_its_last_answer_counts(
+def test_a_failing_provider_backs_off_and_its_last_result_stays_in_use(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     good = _described(f"<reservationSet>{_INSTANCE.format(id=1, group='db')}</reservationSet>")
@@ -275,7 +278,7 @@ def test_a_provider_that_fails_is_asked_ever_more_seldom_and_its_last_answer_cou
         seeds = Seeds(_ec2_options(endpoint))
 
         async def ask() -> list[int]:
-            """How many requests there were after each of a hundred looks, a second apart."""
+            """Ask for the seeds a hundred times, a second apart, and return the request count after each."""
             counts = []
             for _ in range(100):
                 assert await seeds.addresses() == [("10.0.0.1", 4300)]
@@ -305,7 +308,7 @@ def test_a_provider_that_fails_is_asked_ever_more_seldom_and_its_last_answer_cou
         lambda answer: b"\x00\x00" + answer[2:],
     ],
 )
-def test_no_answer_of_dns_ends_anything(garble: Callable[[bytes], bytes]) -> None:
+def test_a_malformed_dns_response_does_not_affect_other_seeds(garble: Callable[[bytes], bytes]) -> None:
     with _dns(["1 1 4301 a.example.com."], garble=garble) as server, pytest.MonkeyPatch.context() as patch:
         patch.setattr(limits, "SEED_PROVIDER_TIMEOUT_S", 0.3)
         options = SeedOptions(
@@ -314,14 +317,14 @@ def test_no_answer_of_dns_ends_anything(garble: Callable[[bytes], bytes]) -> Non
         assert _addresses(options)[0] == ("here", 4300)
 
 
-def test_names_that_cannot_be_looked_up_are_no_seeds(caplog: pytest.LogCaptureFixture) -> None:
+def test_unresolvable_srv_targets_do_not_hide_valid_ones(caplog: pytest.LogCaptureFixture) -> None:
     with _dns([r"1 1 4301 a\000b.example.com.", r"2 1 4301 a\032b.example.com.", "3 1 4301 c.example.com."]) as server:
         options = SeedOptions(providers=("srv",), srv_query=QUERY, srv_resolver=f"127.0.0.1:{server.port}")
         assert ("c.example.com", 4301) in _addresses(options)
 
 
 @pytest.mark.parametrize("kind", ["directory", "pipe", "binary", "long"])
-def test_no_seeds_file_ends_or_holds_anything(
+def test_an_unusable_hosts_file_neither_fails_nor_blocks_discovery(
     kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "SEED_PROVIDER_TIMEOUT_S", 0.1)
@@ -341,10 +344,10 @@ def test_no_seeds_file_ends_or_holds_anything(
     assert len(caplog.records) == 1
     assert len(caplog.text) < 1_000
     if kind == "pipe":
-        path.write_text("")  # lets the thread that waits go
+        path.write_text("")  # releases the blocked thread
 
 
-def test_srv_records_without_a_host_or_a_port_are_no_seeds(caplog: pytest.LogCaptureFixture) -> None:
+def test_srv_records_without_a_host_or_a_port_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
     """RFC 2782: a target of "." says that there is no such service."""
     with _dns(["0 0 4300 .", "0 0 0 n1.example.com."]) as server:
         options = SeedOptions(providers=("srv",), srv_query=QUERY, srv_resolver=f"127.0.0.1:{server.port}")

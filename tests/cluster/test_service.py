@@ -1,4 +1,6 @@
-"""Whole nodes' cluster services in one process over loopback: forming, commands, fail-over, coming back, restarts."""
+"""Tests the cluster services of several nodes in one process, over loopback: bootstrap, commands, failover and
+restarts.
+"""
 
 from __future__ import annotations
 
@@ -147,7 +149,7 @@ def test_a_node_without_configuration_is_a_cluster_of_its_own(tmp_path: Path) ->
     _with(tmp_path, check)
 
 
-def test_a_change_waits_for_space_on_a_full_disk_and_the_node_lives(
+def test_a_change_waits_for_space_on_a_full_disk_and_the_node_survives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -174,10 +176,10 @@ def test_a_change_waits_for_space_on_a_full_disk_and_the_node_lives(
     assert "there is space for the cluster state again" in caplog.text
 
 
-def test_a_state_whose_sync_failed_ends_the_node_and_it_says_why_also_where_the_reason_is_a_full_disk(
+def test_a_failed_state_sync_stops_the_node_with_the_reason_even_on_a_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A sync that failed may have lost what was written, so that a second one that succeeds proves nothing."""
+    """A failed sync may have lost the written data, so a second sync that succeeds proves nothing."""
     write = StateLog.write
 
     def failing(log: StateLog, term: int, state: ClusterState, change: StateDiff | None = None) -> None:
@@ -199,7 +201,7 @@ def test_a_state_whose_sync_failed_ends_the_node_and_it_says_why_also_where_the_
     assert "No space left on device" in caplog.text
 
 
-def test_a_log_that_could_not_be_prepared_for_the_next_state_ends_the_node_with_that_state(
+def test_a_failure_to_prepare_the_state_log_stops_the_node_at_the_next_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def failing(log: StateLog) -> None:
@@ -226,7 +228,7 @@ def test_three_empty_nodes_form_a_cluster_and_any_of_them_takes_commands(tmp_pat
         for number, service in cluster.services.items():
             state = await service.submit(CreateTable(definition=definition(f"t{number}")))
             assert state.table(RelationName("doc", f"t{number}")) is not None
-            # Whoever asks another node next finds the table there.
+            # A client that uses another node next finds the table there.
             assert all(s.state.version >= state.version for s in cluster.services.values())
         with pytest.raises(RelationUnknown, match=r"Relation 'doc\.x' unknown"):
             await cluster.services[1].submit(DropTable(name=RelationName("doc", "x")))
@@ -267,7 +269,7 @@ def test_the_master_stops_another_takes_over_and_the_old_one_comes_back_to_its_s
 
 
 def test_a_member_comes_back_without_seeds_or_with_dead_ones_also_on_another_port(tmp_path: Path) -> None:
-    """The others have forgotten it: they answer its votes only once it has told them where it is."""
+    """The other nodes have forgotten it, and can reply to its pre-votes only once it has sent them its address."""
 
     async def check(cluster: Cluster) -> None:
         await cluster.start_three()
@@ -302,10 +304,10 @@ def test_without_a_majority_commands_are_refused_and_the_state_is_still_there(tm
     _with(tmp_path, check)
 
 
-def test_a_node_that_finds_no_master_says_whom_it_asked_and_why_nobody_answers(
+def test_a_node_without_a_master_logs_the_addresses_it_probed_and_why_they_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A host name that cannot be one is no reason to end, either."""
+    """A malformed host name does not stop the node either."""
     monkeypatch.setattr(limits, "NO_MASTER_TOLD_S", 0.05)
 
     async def check(cluster: Cluster) -> None:
@@ -321,7 +323,7 @@ def test_a_node_that_finds_no_master_says_whom_it_asked_and_why_nobody_answers(
     _with(tmp_path, check)
 
 
-def test_a_full_restart_keeps_the_state_but_for_transient_settings(tmp_path: Path) -> None:
+def test_a_full_restart_keeps_the_state_except_for_transient_settings(tmp_path: Path) -> None:
     async def check(cluster: Cluster) -> None:
         await cluster.start_three()
         await cluster.services[0].submit(CreateTable(definition=definition()))
@@ -426,7 +428,7 @@ def test_a_master_does_not_step_down_to_a_node_that_cannot_be_master(tmp_path: P
         ):
             with pytest.raises(BadRequest, match=reason):
                 await second.step_down(heir)
-        # One that knows an older state may ask all the same.
+        # A node with an outdated state may still send the request.
         second._post(StepDown(second.node_id))
         first._post(StepDown(second.node_id))
         await first.submit(CreateTable(definition=definition()))
@@ -435,7 +437,7 @@ def test_a_master_does_not_step_down_to_a_node_that_cannot_be_master(tmp_path: P
     _with(tmp_path, check)
 
 
-def test_a_master_that_has_not_heard_is_asked_again_to_step_down(
+def test_a_step_down_request_that_the_master_missed_is_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def check(cluster: Cluster) -> None:
@@ -446,7 +448,7 @@ def test_a_master_that_has_not_heard_is_asked_again_to_step_down(
 
         def post(event: object) -> None:
             if isinstance(event, StepDown) and not unheard:
-                unheard.append(event)  # as between two terms, when it is a candidate
+                unheard.append(event)  # dropped, as by a candidate between two terms
             else:
                 hear(event)  # type: ignore[arg-type]
 
@@ -457,7 +459,7 @@ def test_a_master_that_has_not_heard_is_asked_again_to_step_down(
     _with(tmp_path, check)
 
 
-def test_a_node_with_the_name_of_another_is_refused_and_told_why(
+def test_a_node_with_a_duplicate_name_is_refused_with_the_reason(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
@@ -491,7 +493,7 @@ def test_exactly_as_many_nodes_as_expected_form_a_cluster(tmp_path: Path, caplog
     _with(tmp_path, check)
 
 
-def test_a_node_that_formed_its_own_cluster_never_joins_another_and_says_so(
+def test_a_node_that_formed_its_own_cluster_never_joins_another_and_logs_why(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def check(cluster: Cluster) -> None:
@@ -509,8 +511,8 @@ def test_a_node_that_formed_its_own_cluster_never_joins_another_and_says_so(
     _with(tmp_path, check)
 
 
-def test_a_node_that_wants_to_join_is_not_forgotten_when_a_table_is_made(tmp_path: Path) -> None:
-    """Its connection may take longer than the time between two states."""
+def test_a_joining_node_is_not_forgotten_when_a_table_is_created(tmp_path: Path) -> None:
+    """Connecting to it may take longer than the time between two states."""
 
     async def test(cluster: Cluster) -> None:
         await cluster.start_three()

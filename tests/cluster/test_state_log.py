@@ -1,4 +1,4 @@
-"""What was saved is there after a restart; what is damaged is refused; a full disk is waited for and leaves what was there."""
+"""Tests that the state log survives restarts, rejects corruption and stays intact on a full disk."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HOME = Path("/state")
 
 @pytest.fixture(autouse=True)
 def no_reserve(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Files are what their records are, except where a test is about the space behind them."""
+    """Disable the reserved space, so that a file holds only its records. Tests of the reserve enable it again."""
     monkeypatch.setattr(limits, "STATE_LOG_RESERVE_BYTES", 0)
 
 
@@ -54,12 +54,12 @@ def test_the_last_saved_term_and_state_are_read_again(tmp_path: Path) -> None:
         _saved(directory, states[:count])
         log = StateLog(directory, cluster_name="c")
         assert (log.term, log.state) == (count, states[count - 1] if count else ClusterState(cluster_name="c"))
-        log.save(count + 7, log.state)  # a term without a state
+        log.save(count + 7, log.state)  # a new term without a new state
         log.close()
         assert StateLog(directory, cluster_name="c").term == count + 7
 
 
-def test_a_difference_that_is_known_makes_the_same_log(tmp_path: Path) -> None:
+def test_a_precomputed_diff_produces_the_same_log(tmp_path: Path) -> None:
     states = _states(5)
     known, found = tmp_path / "known", tmp_path / "found"
     for directory in (known, found):
@@ -74,7 +74,7 @@ def test_a_difference_that_is_known_makes_the_same_log(tmp_path: Path) -> None:
         StateLog(known, cluster_name="c").write(9, states[1], diff(states[0], states[1]))
 
 
-def test_a_log_that_is_prepared_in_time_begins_anew_in_no_write(
+def test_a_prepared_log_never_starts_a_generation_during_a_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "STATE_LOG_BYTES_MIN", 100)
@@ -127,7 +127,7 @@ def test_a_torn_last_record_is_cut_off_at_every_byte(tmp_path: Path) -> None:
     assert StateLog(tmp_path, cluster_name="c").state == states[2]
 
 
-def test_damage_before_good_records_is_refused(tmp_path: Path) -> None:
+def test_corruption_before_valid_records_is_rejected(tmp_path: Path) -> None:
     file = _saved(tmp_path, _states(4))
     good = file.read_bytes()
     for place in range(0, len(good) // 2, 7):
@@ -138,7 +138,9 @@ def test_damage_before_good_records_is_refused(tmp_path: Path) -> None:
             StateLog(tmp_path, cluster_name="c")
 
 
-def test_the_log_begins_anew_when_its_changes_outgrow_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_generation_starts_when_the_diffs_outgrow_the_first_record(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "STATE_LOG_BYTES_MIN", 2_000)
     states = _states(60)
     file = _saved(tmp_path, states)
@@ -147,14 +149,14 @@ def test_the_log_begins_anew_when_its_changes_outgrow_it(tmp_path: Path, monkeyp
     assert StateLog(tmp_path, cluster_name="c").state == states[-1]
 
 
-def test_a_crash_while_the_log_begins_anew_leaves_a_state_that_reads(tmp_path: Path) -> None:
+def test_a_crash_while_starting_a_generation_leaves_a_readable_state(tmp_path: Path) -> None:
     states = _states(2)
     file = _saved(tmp_path, states)
     (tmp_path / "state-2.tmp").write_bytes(b"half")
     log = StateLog(tmp_path, cluster_name="c")
     assert log.state == states[-1]
     log.close()
-    (tmp_path / "state-2").write_bytes(file.read_bytes())  # renamed, and the old one not deleted yet
+    (tmp_path / "state-2").write_bytes(file.read_bytes())  # renamed, but the old file is not yet deleted
     assert StateLog(tmp_path, cluster_name="c").state == states[-1]
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["state-2"]
 
@@ -192,13 +194,13 @@ def _log(disk: SimulatedDisk) -> StateLog:
     return StateLog(HOME, cluster_name="c", files=disk)
 
 
-def test_what_finds_no_space_leaves_the_log_as_it_was_and_can_be_saved_later() -> None:
+def test_a_write_to_a_full_disk_leaves_the_log_unchanged_and_can_be_retried() -> None:
     states = _states(2)
     disk = _disk()
     log = _log(disk)
     log.save(1, states[0])
     before = disk.read(HOME / "state-1")
-    for room in range(1, 200, 7):  # whatever part of the record fits
+    for room in range(1, 200, 7):  # however much of the record fits
         disk.quota = disk.used() + room
         with pytest.raises(StateLogFull, match="No space left on device"):
             log.save(2, states[1])
@@ -211,7 +213,7 @@ def test_what_finds_no_space_leaves_the_log_as_it_was_and_can_be_saved_later() -
     assert (_log(disk).term, _log(disk).state) == (3, states[2])
 
 
-def test_a_log_that_cannot_be_cut_back_durably_is_not_used_again() -> None:
+def test_a_log_that_cannot_be_truncated_durably_is_not_used_again() -> None:
     states = _states(1)
     disk = _disk()
     log = _log(disk)
@@ -225,13 +227,13 @@ def test_a_log_that_cannot_be_cut_back_durably_is_not_used_again() -> None:
         log.save(2, states[1])
 
 
-def test_reserved_space_takes_states_while_others_fill_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_states_are_saved_into_reserved_space_when_the_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STATE_LOG_RESERVE_BYTES", 8_000)
     states = _states(40)
     disk = _disk()
     log = _log(disk)
     log.save(1, states[0])
-    disk.quota = disk.used()  # rows have taken everything else
+    disk.quota = disk.used()  # rows have filled the rest of the disk
     saved = 0
     with pytest.raises(StateLogFull):
         for term, state in enumerate(states[1:], 2):
@@ -241,13 +243,13 @@ def test_reserved_space_takes_states_while_others_fill_the_disk(monkeypatch: pyt
     assert log.state == states[saved]
     disk.quota = disk.used() + 20_000
     log.save(90, states[saved + 1])
-    assert log.reserved_bytes >= 8_000  # taken back as soon as there is space
+    assert log.reserved_bytes >= 8_000  # reserved again as soon as there is space
     again = _log(disk)
     assert (again.term, again.state) == (90, states[saved + 1])
     assert again.reserved_bytes >= 8_000
 
 
-def test_a_full_disk_has_no_place_for_a_new_generation_and_the_old_one_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_old_generation_stays_in_use_when_there_is_no_space_for_a_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STATE_LOG_RESERVE_BYTES", 30_000)
     monkeypatch.setattr(limits, "STATE_LOG_BYTES_MIN", 2_000)
     states = _states(60)
@@ -268,7 +270,10 @@ def test_a_full_disk_has_no_place_for_a_new_generation_and_the_old_one_goes_on(m
 
 
 def _histories(quota_after: int | None) -> Iterator[tuple[int, SimulatedDisk, int, list[ClusterState], bool]]:
-    """Save states, with the power cut at each call in turn: (seed, disk, saved, states, whether it was cut)."""
+    """Save states with a power cut at each file system call in turn.
+
+    Yield (seed, disk, last saved term, states, was cut).
+    """
     states = _states(12)
     for seed in range(400):
         disk, saved = _disk(), 0
@@ -295,7 +300,7 @@ def _histories(quota_after: int | None) -> Iterator[tuple[int, SimulatedDisk, in
 def test_a_power_cut_at_any_call_loses_nothing_that_was_saved(
     quota_after: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With a generation that begins anew, and a disk that is full for a while."""
+    """The histories include new generations and a temporarily full disk."""
     monkeypatch.setattr(limits, "STATE_LOG_RESERVE_BYTES", 1_500)
     monkeypatch.setattr(limits, "STATE_LOG_BYTES_MIN", 1_000)
     cuts = 0
@@ -311,8 +316,8 @@ def test_a_power_cut_at_any_call_loses_nothing_that_was_saved(
     assert cuts > 100
 
 
-def test_a_state_without_done_changes_is_read_and_goes_on(tmp_path: Path) -> None:
-    """``state_1`` was written by a node of the first format."""
+def test_a_state_without_done_changes_is_read_and_can_be_extended(tmp_path: Path) -> None:
+    """``state_1`` was written in the first format."""
     with tarfile.open(Path(__file__).parent / "fixtures" / "state_1.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     log = StateLog(tmp_path / "_state", cluster_name=None)
@@ -327,8 +332,8 @@ def test_a_state_without_done_changes_is_read_and_goes_on(tmp_path: Path) -> Non
     again.close()
 
 
-def test_a_state_with_a_copy_that_moves_is_read(tmp_path: Path) -> None:
-    """``state_2`` was written by the first version that moves shards: it knows full disks, and which copy takes whose place."""
+def test_a_state_with_a_relocating_copy_is_read(tmp_path: Path) -> None:
+    """``state_2`` was written by the first version that relocates shards, and includes full disks and a relocation."""
     with tarfile.open(Path(__file__).parent / "fixtures" / "state_2.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     log = StateLog(tmp_path / "_state", cluster_name=None)
@@ -342,7 +347,7 @@ def test_a_state_with_a_copy_that_moves_is_read(tmp_path: Path) -> None:
 
 
 def test_a_state_with_users_is_read(tmp_path: Path) -> None:
-    """``state_3`` was written by the first version that has them."""
+    """``state_3`` was written by the first version that has users."""
     with tarfile.open(Path(__file__).parent / "fixtures" / "state_3.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     log = StateLog(tmp_path / "_state", cluster_name=None)
@@ -360,7 +365,7 @@ def test_a_state_with_users_is_read(tmp_path: Path) -> None:
 
 
 def test_a_state_with_partitions_is_read(tmp_path: Path) -> None:
-    """``state_4`` was written by the first version that has them, as changes of a state that had none."""
+    """``state_4`` was written by the first version that has partitions, as diffs against a state without any."""
     with tarfile.open(Path(__file__).parent / "fixtures" / "state_4.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     log = StateLog(tmp_path / "_state", cluster_name=None)

@@ -1,4 +1,4 @@
-"""Partitions in the cluster state: made together or not at all, changed with their table or alone, gone with it."""
+"""Tests that partitions are created atomically, changed with their table or alone, and dropped with their table."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_partitioned_table_has_no_shards_and_each_partition_its_own() -> None:
     assert TWO.table(T) is TWO.tables["uuid-t"]
 
 
-def test_partitions_that_exist_are_not_made_again() -> None:
+def test_existing_partitions_are_not_created_again() -> None:
     again = apply(TWO, replace(_making("x"), partitions=(NewPartition("other", ("x",)),)))
     assert again is TWO
     more = apply(TWO, _making("x", "y"))
@@ -78,7 +78,7 @@ def test_new_partitions_are_spread_over_the_nodes() -> None:
         ("cluster.max_shards_per_node", r"would add \[4\] total shards, but this cluster currently has \[4\]/\[6\]"),
     ],
 )
-def test_too_many_partitions_are_refused_and_none_is_made(setting: str, message: str) -> None:
+def test_exceeding_a_limit_creates_none_of_the_partitions(setting: str, message: str) -> None:
     state = apply(TWO, SetClusterSettings(settings={setting: 3 if "table" in setting else 2}))
     with pytest.raises(BadRequest, match=message):
         apply(state, _making("y", "z"))
@@ -90,7 +90,7 @@ def test_partitions_of_a_table_that_was_dropped_are_refused() -> None:
         apply(THREE, _making("x"))
 
 
-def test_a_new_column_changes_the_table_and_none_of_its_entries_for_partitions() -> None:
+def test_adding_a_column_leaves_the_partition_entries_untouched() -> None:
     column = ColumnDefinition(oid=0, name="n", type=INTEGER)
     grown = next_version(apply(TWO, AddColumns(table_uuid="uuid-t", columns=(column,))))
     assert grown.tables["uuid-t/x"] is TWO.tables["uuid-t/x"]
@@ -98,7 +98,7 @@ def test_a_new_column_changes_the_table_and_none_of_its_entries_for_partitions()
     assert _full(grown, "uuid-t/x").version > _full(TWO, "uuid-t/x").version
 
 
-def test_settings_hold_for_all_partitions_for_new_ones_or_for_one() -> None:
+def test_settings_apply_to_all_partitions_to_new_ones_or_to_one() -> None:
     state = apply(TWO, AlterTableSettings(name=T, settings={"refresh_interval": 5}))
     state = apply(state, AlterTableSettings(name=T, settings={"refresh_interval": 6}, is_for_new=True))
     state = apply(state, AlterTableSettings(name=T, settings={"refresh_interval": 7}, partition="uuid-t/x"))
@@ -107,13 +107,13 @@ def test_settings_hold_for_all_partitions_for_new_ones_or_for_one() -> None:
     assert found == {"x": {"refresh_interval": 7}, None: {"refresh_interval": 5}, "new": {"refresh_interval": 6}}
 
 
-def test_another_number_of_shards_is_that_of_new_partitions() -> None:
+def test_a_changed_number_of_shards_applies_only_to_new_partitions() -> None:
     state = apply(TWO, AlterTableSettings(name=T, settings={"number_of_shards": 3}))
     state = apply(state, _making("new"))
     assert [len(state.tables[uuid].routing) for uuid in tables_with_shards(state, "uuid-t")] == [2, 2, 3]
 
 
-def test_other_numbers_of_replicas_are_made() -> None:
+def test_a_partition_gets_its_own_number_of_replicas() -> None:
     state = started(TWO)
     state = apply(state, AlterTableSettings(name=T, settings={"number_of_replicas": "1"}, partition="uuid-t/x"))
     assert [len(state.tables[uuid].routing[0].copies) for uuid in tables_with_shards(state, "uuid-t")] == [2, 1]
@@ -124,7 +124,7 @@ def test_settings_of_a_partition_that_is_gone_are_refused() -> None:
         apply(TWO, AlterTableSettings(name=T, settings={"refresh_interval": 7}, partition="gone"))
 
 
-def test_a_table_is_closed_with_its_partitions_and_one_of_them_alone() -> None:
+def test_partitions_are_closed_with_their_table_or_individually() -> None:
     table, part = TWO.tables["uuid-t"].definition, TWO.tables["uuid-t/x"].definition
     one = apply(TWO, ChangeTable(definition=replace(part, is_closed=True)))
     assert [one.tables[uuid].definition.is_closed for uuid in one.tables] == [False, True, False]
@@ -132,7 +132,7 @@ def test_a_table_is_closed_with_its_partitions_and_one_of_them_alone() -> None:
     assert all(entry.definition.is_closed for entry in every.tables.values())
 
 
-def test_partitions_have_the_name_of_their_table_whatever_becomes_of_it() -> None:
+def test_partitions_follow_their_table_through_rename_and_swap() -> None:
     state = started(_partitioned(TWO, "other"))
     renamed = apply(state, RenameTable(name=T, new_name="new"))
     assert {table.definition.name.name for table in renamed.tables.values()} == {"new", "other"}
@@ -157,7 +157,7 @@ def test_partitions_are_dropped_alone_and_with_their_table() -> None:
     assert set(gone.dropped) == {"uuid-t", "uuid-t/x", "uuid-t/None"}
 
 
-def test_changes_of_partitions_are_published_as_what_they_change() -> None:
+def test_the_diff_for_a_new_partition_contains_only_that_partition() -> None:
     state = apply(EMPTY, _making(*map(str, range(50))))
     state = next_version(state)
     more = next_version(apply(state, _making("one more")))

@@ -1,4 +1,4 @@
-"""Two transports on loopback: answers, errors, broken connections, refused handshakes, streams and their credit."""
+"""Tests two transports on loopback: replies, errors, broken connections, refused handshakes, streams and credits."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _transport(node_id: str, cluster_name: str = "c") -> Transport:
 
 @asynccontextmanager
 async def _pair() -> AsyncIterator[tuple[Transport, Transport, trio.Nursery]]:
-    """Node a, connected to node b."""
+    """Yield node a, node b to which it is connected, and the nursery that runs them."""
     a, b = _transport("a"), _transport("b")
     _register_handlers(b)
     async with trio.open_nursery() as nursery:
@@ -92,7 +92,7 @@ def _run(test: Callable[[Transport, Transport, trio.Nursery], Awaitable[None]]) 
     trio.run(main)
 
 
-def test_requests_are_answered_also_many_at_once_and_large_ones() -> None:
+def test_many_concurrent_and_large_requests_are_answered() -> None:
     async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
         async def ask(action: str, request: Text) -> None:
             assert await a.request("b", action, request, reply_type=Text) == request
@@ -107,7 +107,7 @@ def test_requests_are_answered_also_many_at_once_and_large_ones() -> None:
     _run(check)
 
 
-def test_a_request_to_the_own_node_calls_the_handler() -> None:
+def test_a_request_to_the_local_node_calls_the_handler_directly() -> None:
     async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
         request = Text("mine")
         assert await b.request("b", "slow", request, reply_type=Text) is request
@@ -176,7 +176,7 @@ def test_a_cancelled_requester_cancels_the_handler() -> None:
     _run(check)
 
 
-def test_everything_in_flight_fails_at_once_when_the_peer_dies() -> None:
+def test_everything_in_flight_fails_immediately_when_the_peer_dies() -> None:
     async def main() -> None:
         a, b = _transport("a"), _transport("b")
         _register_handlers(b)
@@ -218,7 +218,7 @@ def test_everything_in_flight_fails_at_once_when_the_peer_dies() -> None:
     trio.run(main)
 
 
-def test_a_request_waits_for_the_first_connection_to_a_peer_just_named() -> None:
+def test_a_request_waits_for_the_first_connection_to_a_new_peer() -> None:
     async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
         third = _transport("third")
         await nursery.start(third.run)
@@ -233,8 +233,10 @@ def test_a_request_waits_for_the_first_connection_to_a_peer_just_named() -> None
     _run(check)
 
 
-def test_a_node_begins_few_handshakes_at_once() -> None:
-    """Thirty nodes that start together would share the processors among 870 of them, and none would end in time."""
+def test_concurrent_handshakes_are_limited() -> None:
+    """Thirty nodes that start together would otherwise share the CPUs among 870 handshakes, and none would finish in
+    time.
+    """
     spoken: list[trio.SocketStream] = []
     accepted: list[trio.SocketStream] = []
 
@@ -290,7 +292,7 @@ def test_a_lost_peer_is_connected_again() -> None:
     ("stranger", "reason"),
     [(_transport("x", "other"), "cluster name"), (_transport("b"), "copied data directory")],
 )
-def test_a_stranger_is_refused_and_told_why(stranger: Transport, reason: str) -> None:
+def test_a_foreign_or_duplicate_node_is_refused_with_the_reason(stranger: Transport, reason: str) -> None:
     async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
         await nursery.start(stranger.run)
         with pytest.raises(HandshakeRefused, match=reason):
@@ -300,7 +302,7 @@ def test_a_stranger_is_refused_and_told_why(stranger: Transport, reason: str) ->
     _run(check)
 
 
-def test_bytes_that_are_no_frames_end_the_connection_and_nothing_else() -> None:
+def test_malformed_frames_close_only_their_own_connection() -> None:
     async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
         for data in (b"GET / HTTP/1.1\r\n\r\n", b"\0" * 100, b"\xff" * 10_000):
             stream = await trio.open_tcp_stream("127.0.0.1", b.port)
@@ -308,14 +310,14 @@ def test_bytes_that_are_no_frames_end_the_connection_and_nothing_else() -> None:
             try:
                 assert await stream.receive_some() == b""
             except trio.BrokenResourceError:
-                pass  # the peer closed with our bytes unread: a reset, the same end
+                pass  # the peer closed with our bytes unread, which causes a reset
             await stream.aclose()
         assert await a.request("b", "echo", Text("still here"), reply_type=Text) == Text("still here")
 
     _run(check)
 
 
-def test_no_free_port_is_an_error_that_says_so() -> None:
+def test_having_no_free_port_raises_a_clear_error() -> None:
     async def main() -> None:
         with socket.socket() as taken:
             taken.bind(("127.0.0.1", 0))
@@ -330,7 +332,7 @@ def test_no_free_port_is_an_error_that_says_so() -> None:
 
 
 async def _both_ways(a: Transport, b: Transport) -> list[tuple[Any, Any]]:
-    """A remote and a local stream: sender and receiver."""
+    """Return the (sender, receiver) pairs of a remote and a local stream."""
     pairs = []
     for sender, receiver, key in ((a, b, "remote"), (b, b, "local")):
         pairs.append((await sender.open_stream("b", key), receiver.accept_stream(key)))
@@ -405,7 +407,7 @@ def test_the_error_of_a_sender_is_raised_at_the_receiver() -> None:
     _run(check)
 
 
-def test_a_receiver_may_come_after_its_batches() -> None:
+def test_a_receiver_may_accept_a_stream_after_its_batches_have_arrived() -> None:
     async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
         sender = await a.open_stream("b", "early")
         await sender.send(BATCH)
@@ -419,12 +421,13 @@ def test_a_receiver_may_come_after_its_batches() -> None:
     _run(check)
 
 
-def test_who_is_connected_is_never_told_as_gone_when_two_attempts_succeed_at_once(
+def test_a_connected_peer_is_not_reported_as_lost_when_two_attempts_succeed_together(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A seed's address is tried while the node is connected to by its id; a restarted node was alone for ever after that.
+    """A seed address may be probed while the same node is being connected to by id. A final disconnect would isolate it
+    for good.
 
-    Both attempts are held until both have a connection; in which order they go on is trio's choice, hence the rounds.
+    Both attempts are held until each has a connection. trio chooses the order in which they continue, hence the rounds.
     """
 
     async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
@@ -441,7 +444,7 @@ def test_who_is_connected_is_never_told_as_gone_when_two_attempts_succeed_at_onc
             if len(waiting) == 2:
                 waiting.pop(0).set()
                 waiting.clear()
-                await trio.lowlevel.cancel_shielded_checkpoint()  # now both are due at the same moment
+                await trio.lowlevel.cancel_shielded_checkpoint()  # now both are runnable at the same time
             else:
                 await waiting[-1].wait()
             return connection

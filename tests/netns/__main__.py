@@ -1,7 +1,7 @@
-"""``python -m tests.netns [scenario …]``: real nodes in network namespaces, one scenario after the other.
+"""``python -m tests.netns [scenario …]`` runs scenarios one after another on real nodes in network namespaces.
 
-Needs root, iproute2 and iptables (Debian: apt-get install -y iproute2 iptables). Ends with a line of figures and ``N passed,
-N failed``. Ctrl-C and SIGTERM end it after it has cleaned up.
+It needs root, iproute2 and iptables (Debian: apt-get install -y iproute2 iptables). It ends with a line of measurements
+and ``N passed, N failed``. On Ctrl-C or SIGTERM it cleans up and exits.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.netns.scenarios import FIGURES, SCENARIOS
 
 
 def main(names: Sequence[str]) -> int:
-    """Run the scenarios named, or all; returns the exit status."""
+    """Run the named scenarios, or all, and return the exit status."""
     reason = unavailable()
     if reason is not None:
         print(reason)
@@ -35,7 +35,7 @@ def main(names: Sequence[str]) -> int:
         with tempfile.TemporaryDirectory(prefix="cratepy-netns-") as directory:
             try:
                 outcome = scenario(Path(directory))
-            except Exception:  # a scenario's failure is its result
+            except Exception:  # report the failure and run the next scenario
                 traceback.print_exc()
                 for log in sorted(Path(directory).glob("*.log")):
                     print(f"--- {log.name}\n" + "".join(log.read_text(errors="replace").splitlines(True)[-15:]))

@@ -1,7 +1,8 @@
-"""Nodes in network namespaces of their own, on one bridge: a small network that can be cut with iptables, with disks that can be filled.
+"""Runs nodes in separate network namespaces on one bridge, where iptables can cut links and disks can be filled.
 
-Needs root, iproute2 and iptables. Every name carries the process id, so that runs do not meet; leaving the context removes
-namespaces and bridge whatever happened. The harness itself sits on the bridge and reaches every node as a client would.
+It needs root, iproute2 and iptables. Every name contains the process id, so that concurrent runs do not collide.
+Leaving the context always removes the namespaces and the bridge. The harness is attached to the bridge and reaches the
+nodes as a client would.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ HTTP_PORT, PSQL_PORT, TRANSPORT_PORT = 4200, 5432, 4300
 
 
 def unavailable() -> str | None:
-    """Why namespaces cannot be used here; None if they can."""
+    """Return the reason why network namespaces cannot be used here, or None."""
     if os.geteuid() != 0:
         return "needs root for network namespaces"
     for tool, package in (("ip", "iproute2"), ("iptables", "iptables")):
@@ -37,13 +38,13 @@ def unavailable() -> str | None:
 
 
 def stop_on_signals() -> None:
-    """SIGTERM and Ctrl-C end the program after it has cleaned up."""
+    """Make SIGTERM and Ctrl-C exit the program after cleaning up."""
     signal.signal(signal.SIGTERM, _stop)
     signal.signal(signal.SIGINT, _stop)
 
 
 def _stop(number: int, _: FrameType | None) -> None:
-    """Leave through every context manager; a second signal must not stop that half-way."""
+    """Exit through all context managers, ignoring further signals so that they cannot interrupt the clean-up."""
     for each in (signal.SIGTERM, signal.SIGINT):
         signal.signal(each, signal.SIG_IGN)
     print("  stopping ...", flush=True)
@@ -56,7 +57,7 @@ def _run(*command: str) -> None:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
 
 
-#: A namespace that was deleted lives on for a moment, with its end of a pair of interfaces: names are not used again.
+#: A deleted namespace and its veth end linger for a moment, so names are not reused.
 _NUMBERS: Final = itertools.count()
 
 
@@ -113,7 +114,7 @@ class Network:
         )
 
     def move_ports(self, offset: int) -> None:
-        """All nodes, which must be stopped, get other ports."""
+        """Give all nodes different ports. They must be stopped."""
         self.nodes = [self._node(index, len(self.nodes), port_offset=offset) for index in range(len(self.nodes))]
 
     @staticmethod
@@ -166,14 +167,14 @@ class Network:
     # --- faults ------------------------------------------------------------------------------------------------------
 
     def drop(self, source: int, target: int) -> None:
-        """Packets from one node do not reach another; silently, in this direction only."""
+        """Silently drop the packets from one node to another, in that direction only."""
         _run(
             "ip", "netns", "exec", self._namespace(target),
             "iptables", "-A", "INPUT", "-s", self.address(source), "-j", "DROP",
         )  # fmt: skip
 
     def cut(self, side: Sequence[int], others: Sequence[int] | None = None) -> None:
-        """Nothing passes between a side and the others, in either direction."""
+        """Drop all packets between the nodes in ``side`` and the others, in both directions."""
         rest = others if others is not None else [n for n in range(len(self.nodes)) if n not in side]
         for a in side:
             for b in rest:
@@ -181,7 +182,7 @@ class Network:
                 self.drop(b, a)
 
     def slow_down(self, index: int, *, loss: float, kilobits: int) -> None:
-        """A part of the packets to a node is lost, and those from it pass slowly."""
+        """Drop a fraction of the packets to a node, and limit the bandwidth of those from it."""
         inside = ("ip", "netns", "exec", self._namespace(index))
         _run(
             *inside,
@@ -195,17 +196,17 @@ class Network:
         )
 
     def heal(self) -> None:
-        """All packets pass again."""
+        """Remove all network faults."""
         for index in range(len(self.nodes)):
             inside = ("ip", "netns", "exec", self._namespace(index))
             _run(*inside, "iptables", "-F")
-            # There is nothing to delete if the node was never slow.
+            # There is nothing to delete if the node was never slowed down.
             subprocess.run([*inside, "tc", "qdisc", "del", "dev", "eth0", "root"], capture_output=True)
 
-    # --- what nodes say ----------------------------------------------------------------------------------------------
+    # --- querying the nodes -------------------------------------------------------------------------------------------
 
     def start_all(self, *, timeout_s: float = 120) -> float:
-        """Start every node at once; the seconds until all of them see all of them."""
+        """Start all nodes concurrently, and return the seconds until each sees all the others."""
         started = time.monotonic()
         for node in self.nodes:
             node.start()
@@ -213,7 +214,7 @@ class Network:
         return time.monotonic() - started
 
     def members(self, index: int) -> int:
-        """How many nodes this one sees in a cluster with a master; 0 if it has none or does not answer."""
+        """Return the number of members that the node sees, or 0 if it has no master or does not respond."""
         try:
             reply = self.nodes[index].sql(
                 "SELECT count(*), (SELECT master_node FROM sys.cluster) FROM sys.nodes", timeout_s=2
@@ -224,7 +225,7 @@ class Network:
         return int(count) if master is not None else 0
 
     def master(self, index: int) -> str | None:
-        """The name of the master as a node sees it."""
+        """Return the name of the master as the node sees it, or None."""
         try:
             rows = self.nodes[index].sql(
                 "SELECT n.name FROM sys.nodes n JOIN sys.cluster c ON n.id = c.master_node", timeout_s=2
@@ -239,14 +240,14 @@ class Network:
         return int(name.removeprefix("n"))
 
     def agree(self, indexes: Sequence[int] | range, members: int | None = None) -> bool:
-        """Whether these nodes see so many members (by default: so many as they are) and the same master."""
+        """Return True if these nodes see the same master and ``members`` members (by default, their own number)."""
         wanted = len(indexes) if members is None else members
         if any(self.members(index) != wanted for index in indexes):
             return False
         return len({self.master(index) for index in indexes}) == 1
 
     def wait(self, is_true: Callable[[], Any], what: str, *, timeout_s: float) -> float:
-        """Poll until something holds; the seconds it took. Raises AssertionError."""
+        """Poll until the condition holds and return the seconds that took. Raise AssertionError on timeout."""
         started = time.monotonic()
         while time.monotonic() - started < timeout_s:
             if is_true():
@@ -255,12 +256,12 @@ class Network:
         raise AssertionError(f"not within {timeout_s:g} s: {what}")
 
     def home(self, index: int, table: str) -> int:
-        """The index of the node that has a table's only shard, as a node tells it."""
+        """Return the index of the node that holds the table's only shard, according to node ``index``."""
         rows = self.nodes[index].sql("SELECT node['name'] FROM sys.shards WHERE table_name = ?", [table])["rows"]
         return int(rows[0][0].removeprefix("n"))
 
     def ddl(self, index: int, name: str, *, timeout_s: float = 30) -> bool:
-        """Create a table through a node; whether that was acknowledged."""
+        """Create a table through a node, and return True if that was acknowledged."""
         try:
             self.nodes[index].sql(
                 f"CREATE TABLE IF NOT EXISTS {name} (a INTEGER) CLUSTERED INTO 1 SHARDS", timeout_s=timeout_s
@@ -272,7 +273,7 @@ class Network:
 
 @contextlib.contextmanager
 def network(directory: Path, size: int, **options: Any) -> Iterator[Network]:
-    """A network with all nodes running and agreed."""
+    """Yield a network whose nodes have all started and formed a cluster."""
     with Network(directory, size, **options) as made:
         made.start_all()
         yield made

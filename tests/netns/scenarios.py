@@ -1,5 +1,8 @@
-"""What must hold on real processes when the network between them breaks. Each scenario says it, waits for it, and how long
-it took. The limits are those users are promised with default settings, not what is usual."""
+"""Checks the guarantees that must hold on real processes when the network between them fails.
+
+Each scenario states a guarantee, waits for it and reports how long that took. The limits are those promised to users
+with default settings, not the typical times.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,8 @@ from typing import Final
 from demo.processes import Node, SqlError
 from tests.netns.network import Network, network
 
-#: Promised with default settings: a silent node is noticed and replaced; a minority refuses; all find each other again.
+#: The limits promised with default settings: to replace a silent node, for a minority to refuse, and to re-form the
+#: cluster.
 SILENCE_S: Final = 5.0
 REFUSAL_S: Final = 1.0
 HEAL_S: Final = 15.0
@@ -21,7 +25,7 @@ START_S: Final = {3: 20.0, 5: 30.0, 30: 180.0}
 
 Scenario = Callable[[Path], str]
 
-#: What was measured, by what it is: seconds.
+#: The measured durations in seconds, by name.
 FIGURES: Final[dict[str, list[float]]] = {}
 
 
@@ -31,7 +35,7 @@ def _figure(what: str, seconds: float) -> float:
 
 
 def _write_somewhere(net: Network, indexes: list[int], name: str) -> float:
-    """Seconds until one of the nodes acknowledges a new table."""
+    """Return the seconds until one of the nodes acknowledges a CREATE TABLE."""
     seconds = net.wait(
         lambda: any(net.ddl(index, name, timeout_s=3) for index in indexes), f"DDL through {indexes}", timeout_s=30
     )
@@ -39,7 +43,7 @@ def _write_somewhere(net: Network, indexes: list[int], name: str) -> float:
 
 
 def _heal(net: Network) -> float:
-    """Packets pass again; seconds until all nodes agree."""
+    """Restore the network, and return the seconds until all nodes agree on the cluster."""
     net.heal()
     seconds = net.wait(lambda: net.agree(range(len(net.nodes))), "all nodes agree again", timeout_s=2 * HEAL_S)
     assert seconds <= HEAL_S, f"{seconds:.1f} s"
@@ -56,7 +60,7 @@ def _refusal(node: Node, statement: str) -> tuple[float, SqlError | None]:
 
 
 def _check_minority(net: Network, index: int, table: str) -> str:
-    """A node without a majority refuses changes at once, with the reason, and still reads."""
+    """Check that a node without a majority promptly refuses changes with the reason, and still serves reads."""
     net.wait(lambda: net.members(index) == 0, f"n{index} notices that it has no majority", timeout_s=SILENCE_S + 2)
     for statement in ("CREATE TABLE minority (a INTEGER)", f"INSERT INTO {table} (a) VALUES (1)"):
         took_s, error = _refusal(net.nodes[index], statement)
@@ -71,7 +75,10 @@ def _check_minority(net: Network, index: int, table: str) -> str:
 
 
 def three_and_two(path: Path) -> str:
-    """Five nodes cut into 3 | 2 with the master in the minority: the majority goes on, the minority refuses and reads."""
+    """Five nodes split 3 | 2 with the master in the minority.
+
+    The majority continues; the minority refuses writes but reads.
+    """
     with network(path, 5) as net:
         assert net.ddl(0, "before")
         master = net.master_index()
@@ -87,7 +94,9 @@ def three_and_two(path: Path) -> str:
 
 
 def two_and_two(path: Path) -> str:
-    """Four nodes cut in half: at most one half acknowledges; healed, all agree and nothing acknowledged is lost."""
+    """Four nodes split in half. At most one half acknowledges; after healing, all agree and no acknowledged change is
+    lost.
+    """
     with network(path, 4) as net:
         net.cut([0, 1])
         time.sleep(SILENCE_S)
@@ -101,7 +110,7 @@ def two_and_two(path: Path) -> str:
 
 
 def isolated_master(path: Path) -> str:
-    """The master alone, by dropped packets: the others replace it, it refuses and reads, and comes back as a follower."""
+    """Dropped packets isolate the master. It is replaced, refuses writes but reads, and returns as a follower."""
     with network(path, 3) as net:
         assert net.ddl(0, "before")
         master = net.master_index()
@@ -115,10 +124,13 @@ def isolated_master(path: Path) -> str:
 
 
 def silent_cuts(path: Path) -> str:
-    """Ten times the master alone, by dropped packets: replaced; it refuses within a second and reads what it has."""
+    """The master is isolated ten times.
+
+    It is replaced, refuses writes within a second and still reads its own shards.
+    """
     with network(path, 3) as net:
         for n in range(3):
-            # With a replica the table would go on elsewhere.
+            # With a replica, the table would fail over to another node.
             net.nodes[n].sql(f"CREATE TABLE t{n} (a INTEGER) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
         at_home = {net.home(0, f"t{n}"): f"t{n}" for n in range(3)}
         assert len(at_home) == 3, at_home
@@ -140,7 +152,7 @@ def silent_cuts(path: Path) -> str:
 
 
 def one_way_loss(path: Path) -> str:
-    """Nothing reaches the master from one node, or one node from the master: changes go on through the others."""
+    """Packets between the master and one node are lost in one direction. Changes continue through the other nodes."""
     with network(path, 3) as net:
         told = []
         for is_deaf in (True, False):
@@ -182,7 +194,7 @@ def zones_uneven(path: Path) -> str:
 
 
 def paused_master(path: Path) -> str:
-    """SIGSTOP of the master: replaced; SIGCONT: it follows, and acknowledges nothing by itself."""
+    """The master is replaced after SIGSTOP. After SIGCONT it becomes a follower and acknowledges nothing on its own."""
     with network(path, 3) as net:
         master = net.master_index()
         others = [n for n in range(3) if n != master]
@@ -198,7 +210,10 @@ def paused_master(path: Path) -> str:
 
 
 def rolling_restart(path: Path) -> str:
-    """Each of three nodes restarted in turn while tables are made through the others: none is refused for longer than a second."""
+    """Three nodes restart in turn while tables are created through the others.
+
+    No gap between tables exceeds three seconds.
+    """
     with network(path, 3) as net:
         gaps: list[float] = []
         is_over = threading.Event()
@@ -226,7 +241,7 @@ def rolling_restart(path: Path) -> str:
 
 
 def full_restart_on_other_ports(path: Path) -> str:
-    """All stopped, all started with other ports: they find each other by their seeds and have their tables."""
+    """All nodes restart on different ports. They find each other through their seeds and keep their tables."""
     with network(path, 3) as net:
         assert net.ddl(0, "before")
         for node in net.nodes:

@@ -1,1 +1,1 @@
-"""``make packages``: too slow for every run, so the files are not called test_*."""
+"""Checks for ``make packages``. They are too slow for every run, so the files are not named test_*."""

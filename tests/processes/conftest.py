@@ -1,4 +1,6 @@
-"""Real processes for the end-to-end tests: one three-node cluster a session, with the flights data in it."""
+"""Provides real processes for the end-to-end tests: one three-node cluster per session, loaded with
+the flights data.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ from demo.__main__ import load, open_oracle
 from demo.data import DATASETS, prepare
 from demo.processes import Cluster
 
-#: Schema → number of shards of its tables: the answers must not depend on it.
+#: The number of shards of the tables in each schema. Query results must not depend on it.
 SHARD_COUNTS = {"one": 1, "three": 3, "seven": 7}
 
 
@@ -24,7 +26,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="session")
 def flights_files() -> dict[str, Path]:
-    """The data as files; kept between runs, they never change."""
+    """The flights data files. They never change, and are kept between runs."""
     return prepare(Path(".demo") / "data")
 
 
@@ -36,7 +38,7 @@ def oracle(flights_files: dict[str, Path]) -> duckdb.DuckDBPyConnection:
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes without data; tests make their own tables with names of their own."""
+    """An empty three-node cluster. Tests create their own tables under unique names."""
     with Cluster(tmp_path_factory.mktemp("cluster")) as running:
         yield running
 

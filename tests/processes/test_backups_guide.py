@@ -1,4 +1,7 @@
-"""The statements of docs/operations/backups.md as they are typed, in their order. Only the address and secret of the server are ours."""
+"""Runs the statements of docs/operations/backups.md verbatim and in order.
+
+Only the server's address and secret are replaced.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bad input gets a clear error and harms nobody else."""
+"""Tests that bad input gets a clear error and does not affect other clients."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from demo.processes import Cluster, Node, SqlError, free_ports, polls
 
 
 def error_of(node: Node, statement: str, *args: Any) -> tuple[int, int, str]:
-    """(HTTP status, code, message) of a statement that must fail."""
+    """Run a statement that must fail, and return its HTTP status, error code and message."""
     with pytest.raises(SqlError) as caught:
         node.sql(statement, list(args) or None)
     return caught.value.status, caught.value.code, caught.value.message
@@ -51,7 +51,7 @@ def node(cluster: Cluster) -> Node:
         ("DROP TABLE nowhere", 404, 4041, "nowhere"),
     ],
 )  # fmt: skip
-def test_an_error_names_the_thing_and_has_crates_code(
+def test_an_error_names_its_subject_and_has_cratedbs_code(
     node: Node, statement: str, status: int, code: int, words: str
 ) -> None:
     found = error_of(node, statement)
@@ -75,13 +75,13 @@ def test_a_statement_over_the_limit_is_refused_before_it_is_parsed(node: Node) -
 
 
 @pytest.mark.parametrize("depth", [200, 5_000, 100_000])
-def test_deep_nesting_is_refused_and_the_node_lives(node: Node, depth: int) -> None:
+def test_deep_nesting_is_refused_and_the_node_survives(node: Node, depth: int) -> None:
     assert error_of(node, "SELECT " + "(" * depth + "1" + ")" * depth)[1] in (4000, 4004)
     assert node.sql("SELECT 1")["rows"] == [[1]]
 
 
 def test_an_array_of_300000_elements_is_compared_without_harm(node: Node) -> None:
-    """Rows times elements would be gigabytes."""
+    """Comparing every row with every element would need gigabytes."""
     node.sql("CREATE TABLE many (id INTEGER) CLUSTERED INTO 3 SHARDS")
     node.sql("INSERT INTO many (id) SELECT i FROM generate_series(1, 30000) AS s(i)")
     node.sql("REFRESH TABLE many")
@@ -96,7 +96,7 @@ def raw_http(node: Node, request: bytes) -> bytes:
         return client.recv(65_536)
 
 
-def test_malformed_json_is_400_and_the_connection_goes_on(node: Node) -> None:
+def test_malformed_json_is_400_and_the_connection_stays_usable(node: Node) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=10)
     for body, status in ((b"{nonsense", 400), (b'{"stmt": "SELECT 1"}', 200)):
         connection.request("POST", "/_sql", body)
@@ -111,7 +111,7 @@ def test_a_body_over_the_limit_is_413(node: Node) -> None:
     assert raw_http(node, head + b"{").startswith(b"HTTP/1.1 413")
 
 
-def test_what_is_not_http_is_400(node: Node) -> None:
+def test_a_request_that_is_not_http_is_400(node: Node) -> None:
     assert raw_http(node, b"\x16\x03\x01 this is not http\r\n\r\n").startswith(b"HTTP/1.1 400")
 
 

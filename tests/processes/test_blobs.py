@@ -43,7 +43,7 @@ def test_blob_requests_are_logged_with_their_user(nodes):
     assert logged["rows"] == [["DELETE"], ["INSERT"], ["SELECT"]]
 
 
-def test_blobs_need_rights_and_are_not_changed_by_sql(nodes):
+def test_blobs_need_privileges_and_cannot_be_changed_by_sql(nodes):
     path = f"/_blobs/pictures/{hashlib.sha1(b'x').hexdigest()}"
     nodes[0].sql("CREATE USER viewer WITH (password = 'looking')")
     nodes[0].sql("GRANT DQL ON SCHEMA blob TO viewer")
@@ -63,5 +63,5 @@ def test_blobs_need_rights_and_are_not_changed_by_sql(nodes):
 @pytest.mark.parametrize(
     ("what", "rowcount"), [("BLOB TABLE IF EXISTS no", 0), ("FUNCTION IF EXISTS no()", 1), ("SERVER IF EXISTS no", 1)]
 )
-def test_what_is_dropped_need_not_be_there(cluster, what, rowcount):
+def test_drop_if_exists_accepts_a_missing_object(cluster, what, rowcount):
     assert cluster.nodes[0].sql(f"DROP {what}")["rowcount"] == rowcount

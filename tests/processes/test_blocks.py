@@ -1,4 +1,4 @@
-"""Table settings at work: a block stops writers that run already, durability and refresh follow ALTER TABLE."""
+"""Tests that a table block stops running writers, and that durability and refresh settings follow ALTER TABLE."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from demo.processes import Cluster, SqlError
 
 
-def test_a_write_block_stops_writers_on_all_nodes_and_can_be_taken_away(cluster: Cluster) -> None:
+def test_a_write_block_stops_writers_on_all_nodes_and_can_be_removed(cluster: Cluster) -> None:
     first = cluster.nodes[0]
     first.sql("CREATE TABLE blocked (id INTEGER PRIMARY KEY) CLUSTERED INTO 6 SHARDS")
     refusals: list[SqlError] = []
@@ -48,7 +48,7 @@ def test_a_write_block_stops_writers_on_all_nodes_and_can_be_taken_away(cluster:
     first.sql("DROP TABLE blocked")
 
 
-def test_settings_are_shown_and_followed_without_a_restart(cluster: Cluster) -> None:
+def test_settings_are_shown_and_take_effect_without_a_restart(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.sql("CREATE TABLE followed (id INTEGER PRIMARY KEY) CLUSTERED INTO 2 SHARDS WITH (refresh_interval = -1)")
     node.sql("INSERT INTO followed VALUES (1)")

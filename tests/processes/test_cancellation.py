@@ -1,6 +1,6 @@
-"""A statement that is cancelled is gone and burns no CPU on any node, whatever it was doing.
+"""Tests that a cancelled statement disappears and uses no CPU on any node, whatever it was doing.
 
-What is measured is CPU time of the processes after the cancellation, not how long anything takes.
+The tests measure the CPU time of the processes after the cancellation, not elapsed time.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from demo.processes import Cluster, Node, SqlError, polls
 GRACE_S = 0.1
 #: … and then their CPU time over this window …
 WINDOW_S = 0.5
-#: … must stay below this. Three idle nodes take 0.03 s, and up to 0.2 s more if they give back the statement's memory just then;
-#: one thread that goes on takes the whole window.
+#: … must stay below this. Three idle nodes use 0.03 s, and up to 0.2 s more if they release the statement's memory just
+#: then. One thread that keeps running uses the whole window.
 CPU_S_MAX = 0.35
 
 KINDS = {
@@ -32,7 +32,7 @@ KINDS = {
     "many-to-many join": "SELECT count(*) AS {m} FROM big a JOIN big b ON a.g = b.g JOIN big c ON b.g = c.g AND c.n <> a.n",
     "generate_series": "SELECT sum(n) AS {m} FROM generate_series(1, 9000000000000) AS g(n)",
 }  # fmt: skip
-#: Results nobody reads: the client stays connected and takes nothing.
+#: A query whose client stays connected but never reads the result.
 UNREAD = "SELECT a.t AS unread, b.t, a.id, b.id FROM big a CROSS JOIN big b"
 
 
@@ -79,7 +79,7 @@ def assert_gone(cluster: Cluster, marker: str) -> None:
 
 
 class Running:
-    """A statement in a thread of its own."""
+    """Runs a statement in its own thread and keeps its error."""
 
     def __init__(self, work: Callable[[], object]) -> None:
         self.error: BaseException | None = None
@@ -100,7 +100,7 @@ class Running:
 
 @pytest.fixture(params=KINDS)
 def marked(request: pytest.FixtureRequest) -> tuple[str, str]:
-    """(statement with a marker as the name of a column, the marker)."""
+    """Return a statement that has a marker as a column name, and the marker."""
     marker = f"kind_{request.param.replace(' ', '_').replace('-', '_')}"
     return KINDS[request.param].format(m=marker), marker
 
@@ -158,7 +158,7 @@ def test_a_client_that_goes_away_ends_its_statement(marked: tuple[str, str], big
     assert_gone(big, marker)
 
 
-def test_a_result_nobody_reads_costs_bounded_memory_and_ends_with_its_client(big: Cluster) -> None:
+def test_an_unread_result_uses_bounded_memory_and_ends_with_its_client(big: Cluster) -> None:
     handler = big.nodes[0]
     assert handler.process is not None
     processes = [psutil.Process(node.process.pid) for node in big.nodes if node.process is not None]

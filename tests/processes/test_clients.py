@@ -1,4 +1,4 @@
-"""Clients people have, unmodified, against real nodes: psql, pgbench, asyncpg, psycopg 3, the crate driver."""
+"""Tests unmodified common clients against real nodes: psql, pgbench, asyncpg, psycopg 3 and the crate driver."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ needs_pgbench = pytest.mark.skipif(
 
 
 def psql(node: Node, *commands: str) -> str:
-    """Run psql commands; returns unaligned output. Any error fails the test."""
+    """Run psql commands and return the unaligned output. Any error fails the test."""
     arguments = [
         "psql",
         "-X",
@@ -52,7 +52,7 @@ def psql(node: Node, *commands: str) -> str:
 
 
 def with_asyncpg(node: Node, work: Any) -> Any:
-    """Run an async function of an asyncpg connection."""
+    """Run an async function with an asyncpg connection and return its result."""
 
     async def run() -> Any:
         connection = await asyncpg.connect(host="127.0.0.1", port=node.psql_port, user="crate", database="doc")
@@ -108,8 +108,8 @@ def test_catalog_functions_give_names_and_definitions(cluster: Cluster) -> None:
     assert types == [["array_recv"]]
 
 
-def test_the_fields_of_a_row_are_taken_by_name(cluster: Cluster) -> None:
-    """pgjdbc's getPrimaryKeys and getIndexInfo."""
+def test_the_fields_of_a_record_can_be_selected_by_name(cluster: Cluster) -> None:
+    """pgjdbc's getPrimaryKeys and getIndexInfo rely on this."""
     node = cluster.nodes[0]
     node.sql("CREATE TABLE keyed_by_two (a INTEGER, b TEXT, c INTEGER, PRIMARY KEY (c, a))")
     keys = node.sql(
@@ -124,7 +124,7 @@ def test_the_fields_of_a_row_are_taken_by_name(cluster: Cluster) -> None:
 
 
 def test_a_parameter_in_a_simple_query_has_no_value(cluster: Cluster) -> None:
-    """pgjdbc's simple mode, when it is asked for the types of parameters."""
+    """pgjdbc's simple mode sends such queries when it is asked for parameter types."""
     cluster.nodes[1].sql("CREATE TABLE unbound (id INTEGER PRIMARY KEY)")
     with with_psycopg(cluster.nodes[1]) as connection:
         for statement in ("SELECT id FROM unbound WHERE id = $1", "INSERT INTO unbound (id) VALUES ($1)", "SELECT $1"):
@@ -192,7 +192,7 @@ VALUES: list[tuple[str, Any]] = [
 
 @pytest.mark.parametrize(("type_name", "value"), VALUES, ids=[name for name, _ in VALUES])
 def test_asyncpg_round_trips_a_value_of_every_type(type_name: str, value: Any, cluster: Cluster) -> None:
-    """asyncpg speaks binary only, and asks the catalog for types it does not know."""
+    """asyncpg uses only the binary format, and looks up unknown types in the catalog."""
     name = "asyncpg_" + uuid.uuid4().hex[:8]
 
     async def work(connection: asyncpg.Connection) -> None:
@@ -246,7 +246,7 @@ def test_asyncpg_runs_many_and_fetches_through_cursors(cluster: Cluster) -> None
     with_asyncpg(cluster.nodes[2], work)
 
 
-def test_asyncpg_changes_and_deletes_many_of_which_some_are_not_there(cluster: Cluster) -> None:
+def test_asyncpg_updates_and_deletes_many_rows_of_which_some_are_missing(cluster: Cluster) -> None:
     async def work(connection: asyncpg.Connection) -> None:
         await connection.execute("CREATE TABLE asyncpg_keys (id INTEGER PRIMARY KEY, v TEXT) CLUSTERED INTO 3 SHARDS")
         await connection.executemany("INSERT INTO asyncpg_keys (id, v) VALUES ($1, $2)", [(i, "a") for i in range(20)])
@@ -261,7 +261,7 @@ def test_asyncpg_changes_and_deletes_many_of_which_some_are_not_there(cluster: C
     with_asyncpg(cluster.nodes[0], work)
 
 
-def test_asyncpg_hears_errors_with_their_sqlstate_and_goes_on(cluster: Cluster) -> None:
+def test_asyncpg_gets_errors_with_their_sqlstate_and_can_continue(cluster: Cluster) -> None:
     async def work(connection: asyncpg.Connection) -> None:
         await connection.execute("CREATE TABLE asyncpg_errors (id INTEGER PRIMARY KEY) CLUSTERED INTO 2 SHARDS")
         await connection.execute("INSERT INTO asyncpg_errors (id) VALUES (1)")

@@ -1,4 +1,4 @@
-"""Files of tables that were dropped while a node was away go when it comes back; those nobody knows of stay."""
+"""Tests that a returning node deletes the files of tables dropped in its absence, and keeps those of unknown tables."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _failed_node_checks(node: Node) -> list[list[object]]:
     return found
 
 
-def test_a_node_that_was_away_removes_what_was_dropped_and_keeps_what_nobody_knows(tmp_path: Path) -> None:
+def test_a_returning_node_removes_dropped_tables_and_keeps_unknown_ones(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first, away = cluster.nodes[0], cluster.nodes[2]
         first.sql("CREATE TABLE t (a INTEGER) CLUSTERED INTO 6 SHARDS")
@@ -47,7 +47,7 @@ def test_a_node_that_was_away_removes_what_was_dropped_and_keeps_what_nobody_kno
         uuid = first.sql("SELECT partition_uuid FROM sys.shards WHERE table_name = 'kept' LIMIT 1")["rows"][0][0]
         first.sql("DROP TABLE kept")
         _wait("nothing else is left", lambda: all(len(_tables_on_disk(n)) == (n is away) for n in cluster.nodes))
-        for node in cluster.nodes:  # as if it could not be deleted then
+        for node in cluster.nodes:  # as if the earlier deletion had failed
             (node.data / "nodes" / "0" / "indices" / uuid).mkdir()
         assert first.sql("ALTER CLUSTER GC DANGLING ARTIFACTS")["rowcount"] == 3
         assert all(len(_tables_on_disk(node)) == (node is away) for node in cluster.nodes)

@@ -1,4 +1,4 @@
-"""The statements of docs/operations/data-over-time.md, in their order; only the archive's directory is another."""
+"""Runs the statements of docs/operations/data-over-time.md in order. Only the archive directory is replaced."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.processes.guides import sql_blocks
 
 def test_the_guide_does_what_it_says(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
-    node.sql("SET GLOBAL cluster.retention.interval = 0")  # All rows of the guide are too old.
+    node.sql("SET GLOBAL cluster.retention.interval = 0")  # All rows in the guide are past their retention.
     replies = []
     try:
         for statement in chain.from_iterable(sql_blocks("operations/data-over-time.md")):
@@ -25,7 +25,7 @@ def test_the_guide_does_what_it_says(cluster: Cluster, tmp_path: Path) -> None:
         assert found["DELETE FROM"]["rowcount"] == -1
         copies = [reply["rowcount"] for statement, reply in replies if statement.startswith("COPY")]
         assert copies == [1, 1]
-        # The row of May is there twice now: it was copied back beside itself.
+        # The row from May now exists twice, because it was copied back without being deleted.
         rows = node.sql("SELECT sensor, value FROM readings ORDER BY value")["rows"]
         assert rows == [["a", 2.5], ["a", 2.5], ["b", 3.5]]
         shards = "SELECT number_of_shards FROM information_schema.table_partitions WHERE table_name = 'readings'"
@@ -61,6 +61,7 @@ def test_rows_are_written_while_partitions_are_dropped(cluster: Cluster) -> None
         writer.join()
         node.sql("DROP TABLE passing")
     assert len(answers) == 80
-    # A row that was in the log of its shard when that went: nobody can say (5030). Or no partition lasted long enough (4092).
+    # 5030: the row was in the translog when its shard was dropped, so the outcome is unknown. 4092: no partition lasted
+    # long enough.
     assert set(answers) <= {9, 1, 5030, 4092}
     assert {9, 1} <= set(answers)

@@ -1,4 +1,6 @@
-"""A node that runs out of file descriptors refuses clients, serves those it has, and takes clients again when some are free."""
+"""Tests that a node short of file descriptors refuses new clients, serves existing ones, and recovers when some are
+free.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ import pytest
 
 from demo.processes import Cluster, polls
 
-#: What an idle node has open, and its clients and shards here need.
+#: The descriptors allowed beyond those of an idle node, for this test's clients and shards.
 MORE = 120
 
 
@@ -21,7 +23,7 @@ def _status(client: socket.socket) -> int:
     return int(client.recv(4096).split(b" ")[1])
 
 
-def test_clients_do_not_take_the_descriptors_that_rows_need(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_clients_do_not_use_up_the_descriptors_that_storage_needs(tmp_path_factory: pytest.TempPathFactory) -> None:
     with Cluster(tmp_path_factory.mktemp("descriptors"), size=1) as cluster, contextlib.ExitStack() as clients:
         node = cluster.nodes[0]
         assert node.process is not None

@@ -1,4 +1,6 @@
-"""Statements in other dialects: DuckDB and SQLite say what theirs give, and the manuals of the others."""
+"""Tests statements in other SQL dialects, against DuckDB and SQLite themselves and against the manuals
+of the others.
+"""
 
 import sqlite3
 
@@ -42,7 +44,7 @@ def rounded(rows):
 @pytest.mark.parametrize(
     ("dialect", "query"), [(name, line.strip()) for name in LIVE for line in LIVE[name].splitlines()]
 )
-def test_the_answer_is_that_of_the_database_itself(connection, dialect, query):
+def test_the_result_matches_that_of_duckdb_or_sqlite(connection, dialect, query):
     peer = {"duckdb": duckdb, "sqlite": sqlite3}[dialect].connect(":memory:")
     peer.execute(TABLE)
     peer.execute(ROWS)
@@ -88,7 +90,7 @@ def test_the_answer_is_the_documented_one(connection, dialect, query, row):
     assert connection.execute(query).fetchall() == [row]
 
 
-def test_tables_parameters_and_our_own_statements(connection):
+def test_ddl_parameters_and_native_statements_work_in_another_dialect(connection):
     connection.execute("SET sql_dialect = mysql")
     connection.execute(
         "CREATE TABLE `my` (a INT PRIMARY KEY, b DATETIME, c MEDIUMTEXT); INSERT INTO my (a) VALUES (1), (2), (3)"
@@ -100,7 +102,7 @@ def test_tables_parameters_and_our_own_statements(connection):
     connection.execute("DROP TABLE `my`")
 
 
-def test_what_cannot_be_read_or_translated_is_said_with_its_place(connection):
+def test_parse_and_translation_errors_report_their_position(connection):
     connection.execute("SET sql_dialect = duckdb")
     with pytest.raises(psycopg.errors.SyntaxError, match="line 2:"):
         connection.execute("SELECT 1;\nSELECT (1 FROM said")

@@ -1,4 +1,7 @@
-"""Clients that cut their messages anywhere and leave at any byte: nothing acknowledged is lost, nobody gets another's answer, nothing is left behind."""
+"""Tests clients that split their messages anywhere and disconnect at any byte.
+
+No acknowledged write may be lost, no client may get another's reply, and nothing may leak.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,10 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 
 class Disorder:
-    """One client after the other, all by one thread; ``acknowledged`` are the ids it was told of."""
+    """Runs a series of misbehaving clients on one thread.
+
+    ``acknowledged`` holds the ids whose inserts were acknowledged.
+    """
 
     def __init__(self, port: int, number: int) -> None:
         self.acknowledged: set[int] = set()
@@ -54,7 +60,7 @@ class Disorder:
             wire.socket.close()
 
     def _talk(self, wire: Wire) -> bool:
-        """Some statements and their answers; True if the client has left in between."""
+        """Send some statements and check the replies. Return True if the client disconnected."""
         chance, sent, wanted = self._chance, b"", []
         for _ in range(chance.choice((1, 1, 1, 2, 5))):
             statement, answer = self._statement()
@@ -95,7 +101,7 @@ class Disorder:
         return plain_bind("r", values=(b"zz",)), "E(22P02) ZI|2 E(22P02) ZI"
 
 
-def test_clients_that_come_and_go_lose_nothing_and_leave_nothing(node: Node) -> None:
+def test_disconnecting_clients_lose_no_acknowledged_write_and_leak_nothing(node: Node) -> None:
     node.sql("CREATE TABLE disorder (id BIGINT PRIMARY KEY, name TEXT) CLUSTERED INTO 4 SHARDS")
     node.sql("INSERT INTO disorder VALUES (5, 'five')")
     clients = [Disorder(node.psql_port, number) for number in range(CLIENTS)]
@@ -114,7 +120,7 @@ def test_clients_that_come_and_go_lose_nothing_and_leave_nothing(node: Node) -> 
     assert len(ids) == len(rows)
     assert set().union(*(client.acknowledged for client in clients)) - ids == set()
     while node.sql("SELECT count(*) FROM sys.sessions")["rows"] != [[1]]:
-        pass  # their ends are noticed one after the other
+        pass  # the disconnects are noticed one at a time
     assert node.sql("SELECT stmt FROM sys.jobs WHERE stmt LIKE '%disorder%' AND stmt NOT LIKE '%jobs%'")["rows"] == []
-    # Logs and segments have files of their own; a connection that was left behind would be one of hundreds.
+    # Translogs and segments add some files. Leaked connections would add hundreds.
     assert len(os.listdir(descriptors)) < before + 30

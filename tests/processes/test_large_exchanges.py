@@ -1,4 +1,4 @@
-"""Large queries on three nodes: the right rows meet, and few travel."""
+"""Tests that large queries on three nodes give correct results and send few rows between nodes."""
 
 import psycopg
 import pytest
@@ -7,7 +7,7 @@ from demo.processes import polls
 from tests.processes.test_large_scans import figure
 
 
-def test_each_node_tells_its_work_and_rows_travel_compressed(cluster):
+def test_each_node_reports_its_work_and_rows_are_sent_compressed(cluster):
     with psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as session:
         session.execute("CREATE TABLE travelling (s text) CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 0)")
         session.execute("INSERT INTO travelling SELECT repeat('x', 100) || n FROM generate_series(1, 30000) g(n)")
@@ -20,7 +20,7 @@ def test_each_node_tells_its_work_and_rows_travel_compressed(cluster):
 
 @pytest.fixture(scope="module")
 def spread(cluster):
-    """A session of three nodes, each with more rows of a wide table than are read at once."""
+    """Yield a session on three nodes, each with more rows of a wide table than one read returns."""
     wide = ", ".join(f"md5((n + {k})::text) AS t{k}" for k in range(8))
     with psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as session:
         columns = ", ".join(f"t{k} text" for k in range(8))
@@ -33,10 +33,10 @@ def spread(cluster):
         session.execute("DROP TABLE spread")
 
 
-def test_wide_rows_are_read_and_sent_for_the_winners_of_all_nodes_only(spread):
+def test_wide_columns_are_read_and_sent_only_for_the_global_top_k_rows(spread):
     sql = "SELECT * FROM spread ORDER BY n DESC LIMIT 600 OFFSET 300"
     assert [row[0] for row in spread.execute(sql)] == list(range(239_700, 239_100, -1))
-    assert figure(spread, sql, "read") == 2 * 900  # By the nodes, and by the handler.
+    assert figure(spread, sql, "read") == 2 * 900  # Once by the data nodes, and once by the handler node.
     assert figure(spread, sql, "sent") < 900 * 8 * 48
 
 
@@ -52,16 +52,16 @@ def test_ties_and_nodes_without_candidates_leave_enough_rows(spread, rest, rows)
     assert len({row[0] for row in spread.execute(f"SELECT * FROM spread {rest}")}) == rows
 
 
-def test_groups_of_single_rows_are_grouped_once_and_texts_meet_by_their_hash(spread):
+def test_unique_groups_are_aggregated_once_and_strings_are_partitioned_by_hash(spread):
     sql = "SELECT count(*), max(rows) FROM (SELECT t0, count(*) AS rows FROM spread GROUP BY 1) g"
-    # A new text each time: plans are kept, and the first may be of before the rows were counted.
+    # Vary the SQL text: plans are cached, and the first may predate the row counts.
     plans = (spread.execute(f"EXPLAIN {sql} LIMIT {n}").fetchall()[0][0] for n, _ in enumerate(polls(20), 1))
     assert any(plan.count("GroupHashAggregate") == 2 for plan in plans)
     assert spread.execute(sql).fetchall() == [(240_000, 1)]
     assert spread.execute("SELECT count(*) FROM spread a JOIN spread b ON a.t1 = b.t0").fetchall() == [(239_999,)]
 
 
-def test_a_distinct_count_beside_other_aggregates_is_spread_over_the_nodes(spread):
+def test_a_distinct_count_with_other_aggregates_is_distributed_over_the_nodes(spread):
     sql = "SELECT count(DISTINCT tie), count(*), max(t0) FROM spread"
     assert spread.execute(sql).fetchall()[0][:2] == (2, 240_000)
     assert figure(spread, sql, "sent") < 10_000
@@ -80,7 +80,7 @@ def test_a_distinct_count_beside_other_aggregates_is_spread_over_the_nodes(sprea
         ("left('x' || t0, 1), length(t0)", 240_000),
     ],
 )
-def test_keys_meet_however_the_engine_has_computed_them(spread, key, rows):
+def test_join_keys_match_however_the_engine_computed_them(spread, key, rows):
     other = "(SELECT CASE WHEN n > 0 THEN 'x' END AS s, n FROM spread) b"
     sql = f"SELECT count(*) FROM (SELECT {key} FROM spread) a(s, n) JOIN {other} ON a.s = b.s AND a.n = b.n"
     assert spread.execute(sql).fetchall() == [(rows,)]

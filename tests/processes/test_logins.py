@@ -1,4 +1,4 @@
-"""Clients people have log in to a real node by each method that they can, and all but one way with TLS."""
+"""Tests that common clients log in to a real node by every method they support. All methods but one use TLS."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ PASSWORD = "cörrect horse"
 DRIVERS = Path(__file__).parents[2] / ".drivers"
 CRASH = Path(sys.executable).with_name("crash")
 PROGRAMS = Path(__file__).parent / "drivers"
-#: Method → the user who has to log in so.
+#: The user who must log in by each method.
 USERS = {"trust": "crate", "password": "pat", "password in the clear": "pat", "certificate": "ann", "token": "tim"}
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where the node is, and what a client may bring."""
+    """The node's ports, and the credentials that clients can present."""
 
     http: int
     psql: int

@@ -1,4 +1,4 @@
-"""What a client is told of a change that lost its master's majority is true, whatever happens afterwards."""
+"""Tests that the outcome reported for a change stays true when the master loses its majority during the change."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ def freeze(node: Node, how: int) -> None:
 
 
 @pytest.mark.parametrize("asks", ["the master", "a follower"])
-def test_a_change_is_not_refused_while_it_may_still_be_made(tmp_path: Path, asks: str) -> None:
-    """The followers are frozen, and wake with the publication in their hands."""
+def test_a_change_is_not_reported_as_refused_while_it_may_still_be_applied(tmp_path: Path, asks: str) -> None:
+    """The followers are frozen, and find the publication waiting when they resume."""
     with Cluster(tmp_path) as cluster:
         master = cluster.master()
         followers = [node for node in cluster.nodes if node is not master]
         asked, frozen = (master, followers) if asks == "the master" else (followers[0], followers[1:])
         if asks == "a follower":
-            # The one that asks goes on; the master loses it only when it is frozen itself.
+            # The requesting node keeps running, so the master loses its majority only by being frozen too.
             frozen = [*frozen, master]
         outcomes: dict[str, int] = {}
 

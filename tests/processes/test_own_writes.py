@@ -1,4 +1,7 @@
-"""A session over PostgreSQL's protocol sees what it has written; others see it with the next refresh, or ask for one."""
+"""Tests that a PostgreSQL session reads its own writes.
+
+Other sessions see them after a refresh, which they can request.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +16,14 @@ import pytest
 from demo.processes import Cluster, Node
 from tests.processes.test_copies import wait_until_green
 
-_OPTIONS = "CLUSTERED INTO 2 SHARDS WITH (refresh_interval = 0)"  # nothing is refreshed by itself
+_OPTIONS = "CLUSTERED INTO 2 SHARDS WITH (refresh_interval = 0)"  # no automatic refresh
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("own")) as cluster:
         first = cluster.nodes[0]
-        # A copy that is made or moved shows its rows without a refresh.
+        # Recovering or relocating a copy makes its rows visible without a refresh.
         first.sql("SET GLOBAL \"cluster.routing.rebalance.enable\" = 'none'")
         first.sql(f"CREATE TABLE t (id INT PRIMARY KEY, g INT) {_OPTIONS}")
         first.sql(f"CREATE TABLE parted (id INT, g INT, p INT, PRIMARY KEY (id, p)) PARTITIONED BY (p) {_OPTIONS}")
@@ -38,7 +41,7 @@ def _count(client: psycopg.Connection[Any], condition: str = "", table: str = "t
 
 @pytest.mark.parametrize("threshold", [0, None])
 def test_a_session_sees_its_own_writes(cluster: Cluster, threshold: int | None) -> None:
-    """Prepared or not: both have ways of their own to an answer."""
+    """Prepared and unprepared statements take different code paths."""
     first, second = cluster.nodes[:2]
     first.sql("DELETE FROM t")
     with _connect(first) as mine, _connect(second) as other:
@@ -60,7 +63,7 @@ def test_a_session_sees_its_own_writes(cluster: Cluster, threshold: int | None) 
         assert _count(mine, "WHERE g = 4") == 1
 
 
-def test_it_sees_them_in_each_partition(cluster: Cluster) -> None:
+def test_a_session_sees_its_own_writes_in_each_partition(cluster: Cluster) -> None:
     with _connect(cluster.nodes[0]) as client:
         for part in (1, 2):
             client.execute("INSERT INTO parted (id, g, p) VALUES (%s, 1, 1), (%s, 1, 2)", [part, part])
@@ -68,7 +71,7 @@ def test_it_sees_them_in_each_partition(cluster: Cluster) -> None:
             assert _count(client, "WHERE p = 2", "parted") == part
 
 
-def test_http_asks_for_it_with_the_request(cluster: Cluster) -> None:
+def test_an_http_request_can_ask_for_a_refresh(cluster: Cluster) -> None:
     first, second = cluster.nodes[:2]
 
     def count(query: str) -> int:

@@ -1,4 +1,4 @@
-"""Defaults and constraints of parts of objects, in every kind of write."""
+"""Tests the defaults and constraints of sub-columns, in every kind of write."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from demo.processes import Cluster, SqlError
 
 
-def test_every_write_completes_and_checks_objects(cluster: Cluster, tmp_path: Path) -> None:
+def test_every_write_applies_sub_column_defaults_and_constraints(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
     node.sql(
         "CREATE TABLE ruled (id INTEGER PRIMARY KEY, o OBJECT AS (a INTEGER DEFAULT 2 + 3, t TEXT NOT NULL, "

@@ -1,4 +1,7 @@
-"""Partitions on three real nodes: made by many writers at once while the master is killed, no row lost or doubled."""
+"""Tests partitions on three real nodes.
+
+Concurrent writers create them while the master is killed, and no row is lost or duplicated.
+"""
 
 from __future__ import annotations
 
@@ -12,22 +15,22 @@ from demo.processes import Cluster, Node, SqlError, polls
 from tests.processes.test_copies import wait_until_green
 
 WRITERS = 6
-#: Rows of one writer in one partition: the next partition begins while others still write to this one.
+#: The rows per writer and partition. One writer starts the next partition while others still write to this one.
 ROWS_EACH = 8
 PARTITIONS = 12
-#: What HTTP calls an OutcomeUnknown; after any other error nothing was done.
+#: The HTTP error code of OutcomeUnknown. After any other error, nothing was written.
 OUTCOME_UNKNOWN = 5030
 
 
 class Writer(threading.Thread):
-    """Inserts rows of its own into one partition after the other, each once; asks the next node if one does not answer."""
+    """Inserts each of its rows once, partition by partition, and tries the next node if one does not respond."""
 
     def __init__(self, number: int, nodes: list[Node], half_way: threading.Barrier) -> None:
         super().__init__()
         self._number, self._nodes, self._half_way = number, nodes, half_way
         self.acknowledged: set[int] = set()
         self._first = number
-        #: Rows of which nobody said whether they were written.
+        #: Rows whose insert had an unknown outcome.
         self.unknown: set[int] = set()
 
     def run(self) -> None:
@@ -48,7 +51,7 @@ class Writer(threading.Thread):
                     return
             except (OSError, ValueError) as error:
                 if isinstance(getattr(error, "reason", None), ConnectionRefusedError):
-                    continue  # nobody has heard of it
+                    continue  # the request was never received
                 self._first += attempt + 1  # A dying process may still accept a connection.
                 self.unknown.add(row_id)
                 return
@@ -58,7 +61,7 @@ class Writer(threading.Thread):
         raise AssertionError(f"row {row_id} could not be written")
 
 
-def test_partitions_are_made_and_written_while_the_master_is_killed(tmp_path: Path) -> None:
+def test_partitions_are_created_and_written_while_the_master_is_killed(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]
         first.sql(
@@ -82,7 +85,7 @@ def test_partitions_are_made_and_written_while_the_master_is_killed(tmp_path: Pa
         acknowledged = {row for writer in writers for row in writer.acknowledged}
         unknown = {row for writer in writers for row in writer.unknown}
         assert len(acknowledged) + len(unknown) == WRITERS * ROWS_EACH * PARTITIONS
-        # One request of each writer was under way, no more.
+        # Each writer had at most one request in flight.
         assert len(unknown) <= WRITERS
         for node in cluster.nodes:
             node.sql("REFRESH TABLE log")
@@ -129,7 +132,7 @@ def test_each_partition_has_settings_replicas_and_shards_of_its_own(cluster: Clu
     assert other.sql("SELECT count(*) FROM sys.shards WHERE table_name = 'cut'")["rows"] == [[0]]
 
 
-def test_a_copy_of_a_partition_is_moved_by_order(cluster: Cluster) -> None:
+def test_reroute_moves_a_shard_copy_of_a_partition(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.sql("CREATE TABLE on_move (n INT) CLUSTERED INTO 1 SHARDS PARTITIONED BY (n) WITH (number_of_replicas = 0)")
     try:

@@ -1,4 +1,4 @@
-"""Tables and partitions get another number of shards on real nodes, while clients work and nodes die."""
+"""Tests resizing tables and partitions on real nodes, while clients work and nodes die."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROWS = (
     "INSERT INTO resized (id, g, p, n, o, words) SELECT x, 'g' || x % 17, x % 2, 0, {k = nullif(x % 5, 0)}, 'word' || x"
     " FROM generate_series(?::int, ?::int) s(x)"
 )
-#: What follows the columns, and what is resized.
+#: The rest of the CREATE TABLE after the columns, and the partition clause of the resize.
 LAYOUTS = {
     "key": (", PRIMARY KEY (id)) CLUSTERED INTO 2 SHARDS", ""),
     "part of the key": (", PRIMARY KEY (id, g)) CLUSTERED BY (g) INTO 2 SHARDS", ""),
@@ -34,7 +34,7 @@ def nodes(cluster):
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_statements_of_many_rows_run_through_resizes(nodes, layout):
+def test_multi_row_statements_keep_working_during_resizes(nodes, layout):
     tail, partition = LAYOUTS[layout]
     first, second, third = nodes
     first.sql(f"CREATE TABLE resized ({COLUMNS}{tail}")
@@ -73,7 +73,7 @@ def test_statements_of_many_rows_run_through_resizes(nodes, layout):
     assert shards["rows"] == [[3]]
 
 
-def test_a_table_stays_what_it_is_to_clients(nodes):
+def test_a_resized_table_keeps_its_oid_and_definition(nodes):
     node = nodes[0]
     node.sql("CREATE TABLE resized (id INT PRIMARY KEY) CLUSTERED INTO 2 SHARDS WITH (refresh_interval = 0)")
     node.sql("INSERT INTO resized VALUES (1), (2), (3)")
@@ -87,7 +87,7 @@ def test_a_table_stays_what_it_is_to_clients(nodes):
     node.sql('ALTER TABLE resized RESET ("blocks.write")')
 
 
-def test_a_resize_that_cannot_be_done_says_why_and_leaves_nothing(nodes):
+def test_a_failed_resize_reports_the_reason_and_leaves_nothing_behind(nodes):
     node = nodes[0]
     node.sql("CREATE TABLE resized (id INT PRIMARY KEY) CLUSTERED INTO 2 SHARDS")
     node.sql("INSERT INTO resized VALUES (1)")
@@ -101,11 +101,11 @@ def test_a_resize_that_cannot_be_done_says_why_and_leaves_nothing(nodes):
         node.sql("ALTER TABLE resized SET (number_of_shards = 5000)")
 
 
-def test_a_split_and_a_shrink_go_on_when_the_master_is_killed(tmp_path):
+def test_a_split_and_a_shrink_continue_when_the_master_is_killed(tmp_path):
     with Cluster(tmp_path) as cluster:
         clients = Clients(cluster.nodes, {"t": 1}, History(), seed=1)
         clients.create_tables(shards=2, epochs=1)
-        # A resize changes the _seq_no of rows that nobody has changed; the judge does not know that.
+        # A resize changes the _seq_no of unchanged rows, which the history checker does not expect.
         clients.compares_seq_nos = False
         wait_until_green(cluster.nodes[0])
         with clients:

@@ -1,4 +1,4 @@
-"""What statements mean where it is easy to get wrong, over HTTP and through every room of the server."""
+"""Tests statement semantics that are easy to get wrong, over HTTP and through all layers of the server."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from demo.processes import Cluster, SqlError
 
 
-def test_a_generated_column_is_not_set_to_something_else(cluster: Cluster) -> None:
+def test_a_generated_column_cannot_be_set_to_a_different_value(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.sql("CREATE TABLE generated_values (a INTEGER, b INTEGER GENERATED ALWAYS AS a + 1)")
     node.sql("INSERT INTO generated_values (a) VALUES (2)")
@@ -26,7 +26,7 @@ def test_a_generated_column_is_not_set_to_something_else(cluster: Cluster) -> No
     assert node.sql("SELECT a, b FROM generated_values")["rows"] == [[7, 8]]
 
 
-def test_undeclared_keys_of_ignored_objects_are_whatever_they_were(cluster: Cluster) -> None:
+def test_undeclared_keys_of_ignored_objects_keep_their_original_types(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.sql("CREATE TABLE ignored_keys (id INTEGER PRIMARY KEY, o OBJECT(IGNORED))")
     node.sql("INSERT INTO ignored_keys VALUES (1, {x = 1}), (2, {x = 'zz'}), (3, {x = [1, 2]}), (4, {y = 1})")
@@ -34,7 +34,7 @@ def test_undeclared_keys_of_ignored_objects_are_whatever_they_were(cluster: Clus
     rows = node.sql("SELECT o['x'] FROM ignored_keys ORDER BY id")["rows"]
     assert rows == [[1], ["zz"], [[1, 2]], [None]]
     assert node.sql("SELECT id FROM ignored_keys WHERE o['x'] = 'zz'")["rows"] == [[2]]
-    # They can stand wherever a value of any type can, and clients are told that their type is not known.
+    # They are allowed wherever a value of any type is, and their type is reported to clients as undefined.
     reply = node.sql("SELECT o['x'], array_agg(o['x'] ORDER BY id), pg_typeof(o['x']) FROM ignored_keys GROUP BY 1, 3")
     assert reply["col_types"] == [0, [100, 0], 4]
     found = sorted(reply["rows"], key=str)
@@ -67,7 +67,7 @@ def test_undeclared_keys_of_ignored_objects_are_whatever_they_were(cluster: Clus
         ("SELECT o['k']['list'][1] FROM {t} WHERE id = 3", [[7]]),
     ],
 )
-def test_an_undeclared_key_that_a_view_gives_is_what_the_place_wants(
+def test_an_undeclared_key_from_a_view_takes_the_type_that_its_context_needs(
     cluster: Cluster, query: str, rows: list[list[object]]
 ) -> None:
     node = cluster.nodes[0]
@@ -89,7 +89,7 @@ def test_postgres_reads_undeclared_keys_as_text(cluster: Cluster) -> None:
     async def read() -> tuple[list[object], str]:
         connection = await asyncpg.connect(host="127.0.0.1", port=node.psql_port, user="crate")
         try:
-            # A scan comes in Arrow batches, a read by key as plain values.
+            # A scan returns Arrow batches, and a read by key returns Python values.
             scanned = [row[0] for row in await connection.fetch("SELECT o['k'] FROM loose_keys ORDER BY id")]
             got = [await connection.fetchval("SELECT o['k'] FROM loose_keys WHERE id = $1", n) for n in range(1, 5)]
             statement = await connection.prepare("SELECT o['k'] FROM loose_keys")
@@ -136,6 +136,6 @@ def test_rows_of_several_keys_are_read_in_real_time_sorted_or_not(cluster: Clust
     any_of = "SELECT id FROM sorted_keys WHERE id = ANY(?) ORDER BY id DESC LIMIT 3"
     assert node.sql(any_of, [list(range(290))])["rows"] == [[289], [288], [287]]
     node.sql("REFRESH TABLE sorted_keys")
-    # The engine's answer to the same question, of rows that a scan gives.
+    # Compare with the engine's result for the same query over a scan.
     for text, found in zip(texts_of, before, strict=True):
         assert node.sql(text.replace("WHERE id IN", "WHERE id + 0 IN"))["rows"] == found, text

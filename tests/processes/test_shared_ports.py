@@ -1,4 +1,4 @@
-"""Several nodes of one machine behind one port, so that small statements use more than one processor."""
+"""Tests several nodes on one machine sharing a port, which lets small statements use more than one core."""
 
 from __future__ import annotations
 

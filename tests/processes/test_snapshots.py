@@ -1,4 +1,4 @@
-"""Snapshots of running clusters: made while rows are written and nodes die, restored into the same cluster and into a new one."""
+"""Tests snapshots taken while rows are written and nodes die, and restores into the same cluster and into a new one."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ import pytest
 from demo.processes import Cluster, Node, SqlError, polls
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
-#: Web servers that repositories may be on.
+#: The URLs that are allowed for repositories.
 ALLOWED = f"repositories.url.allowed_urls=http://127.0.0.1:*/{BUCKET}"
 
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One node for all tests that need no more."""
+    """A single-node cluster, shared by the tests that need no more."""
     path = tmp_path_factory.mktemp("snapshots")
     with Cluster(path, size=1, settings=(f"path.repo={path / 'repos'}", ALLOWED)) as cluster:
         yield cluster
@@ -27,7 +27,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def node(running: Cluster) -> Node:
-    """Without tables and repositories."""
+    """Return the shared node with all tables and repositories removed."""
     node = running.nodes[0]
     for schema, name in _rows(
         node, "SELECT table_schema, table_name FROM information_schema.tables WHERE table_schema IN ('doc', 'old')"
@@ -40,7 +40,7 @@ def node(running: Cluster) -> Node:
 
 
 def _places(node: Node) -> Path:
-    """Where its repositories are."""
+    """Return the directory that holds the node's repositories."""
     return node.data.parent / "repos"
 
 
@@ -64,7 +64,7 @@ def _rows(node: Node, query: str) -> list[list[object]]:
 
 
 class _Writer:
-    """Inserts rows one after the other, and remembers the last that was acknowledged."""
+    """Inserts rows one at a time, and remembers the last that was acknowledged."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -79,7 +79,7 @@ class _Writer:
             try:
                 self._node.sql("INSERT INTO t (id, s) VALUES (?, ?)", [number, f"row {number}"])
             except (SqlError, OSError):
-                continue  # Perhaps it was written: only what was acknowledged has to be there.
+                continue  # It may have been written, but only acknowledged rows are required.
             self.acknowledged = number
 
     def __enter__(self) -> _Writer:
@@ -97,7 +97,7 @@ class _Writer:
         raise AssertionError(f"{self.acknowledged} rows instead of {count}")
 
 
-def test_what_was_acknowledged_before_a_snapshot_is_restored_although_a_node_dies_and_writers_go_on(
+def test_rows_acknowledged_before_a_snapshot_are_restored_despite_a_node_failure_and_ongoing_writes(
     tmp_path: Path,
 ) -> None:
     with Cluster(tmp_path, settings=(f"path.repo={tmp_path / 'repos'}",)) as cluster:
@@ -136,7 +136,7 @@ def test_what_was_acknowledged_before_a_snapshot_is_restored_although_a_node_die
         assert _rows(victim, "SELECT s FROM t WHERE id = -1") == [["new"]]
 
 
-def test_a_snapshot_is_restored_into_a_new_cluster_with_all_that_users_have_made(tmp_path: Path) -> None:
+def test_a_snapshot_is_restored_into_a_new_cluster_with_all_metadata(tmp_path: Path) -> None:
     settings = (f"path.repo={tmp_path / 'repos'}",)
     with Cluster(tmp_path / "old", size=1, settings=settings) as cluster:
         node = cluster.nodes[0]
@@ -169,7 +169,7 @@ def test_a_snapshot_is_restored_into_a_new_cluster_with_all_that_users_have_made
         assert _rows(node, "SELECT name FROM sys.users WHERE name = 'ann'") == [["ann"]]
         assert _rows(node, "SELECT ident FROM sys.privileges WHERE grantee = 'ann'") == [["doc.plain"]]
         assert _rows(node, "SELECT settings['stats']['jobs_log_size'] FROM sys.cluster") == [[77]]
-        # The next change goes on where the old cluster was: keys, versions and columns.
+        # Keys, versions and columns continue from where the old cluster left off.
         assert "exists already" in _refusal(node, "INSERT INTO plain (id) VALUES (400)")
         node.sql("ALTER TABLE plain ADD COLUMN later INTEGER")
         node.sql("INSERT INTO plain (id, later) VALUES (401, 5)")
@@ -177,7 +177,7 @@ def test_a_snapshot_is_restored_into_a_new_cluster_with_all_that_users_have_made
         assert _rows(node, "SELECT count(later) FROM plain") == [[1]]
 
 
-def test_parts_of_a_snapshot_come_back_under_other_names_and_into_tables_that_are_there(node: Node) -> None:
+def test_parts_of_a_snapshot_are_restored_under_new_names_and_into_existing_tables(node: Node) -> None:
     _repository(node)
     node.sql("CREATE TABLE parts (day TIMESTAMP, v TEXT) PARTITIONED BY (day) CLUSTERED INTO 1 SHARDS")
     node.sql("INSERT INTO parts VALUES ('2026-01-01', 'a'), ('2026-01-02', 'b')")
@@ -200,12 +200,12 @@ def test_parts_of_a_snapshot_come_back_under_other_names_and_into_tables_that_ar
     assert _rows(node, tables) == [["doc.other"], ["doc.parts"], ["old.arts_p"], ["old.ther_o"]]
     into_system = "RESTORE SNAPSHOT r.s TABLE other WITH (schema_rename_replacement = 'sys')"
     assert "read-only schema" in _refusal(node, into_system)
-    # Two tables that would get one name: nothing is made.
+    # If two tables would get the same name, nothing is created.
     assert "already exists" in _refusal(node, "RESTORE SNAPSHOT r.s TABLES WITH (table_rename_replacement = 'same')")
     assert _rows(node, tables) == [["doc.other"], ["doc.parts"], ["old.arts_p"], ["old.ther_o"]]
 
 
-def test_a_damaged_repository_gives_back_what_is_whole_and_a_failed_restore_leaves_nothing(node: Node) -> None:
+def test_intact_tables_of_a_damaged_repository_are_restored_and_a_failed_restore_leaves_nothing(node: Node) -> None:
     _repository(node)
     for name in ("good", "bad"):
         node.sql(f"CREATE TABLE {name} (a INTEGER) CLUSTERED INTO 1 SHARDS")
@@ -228,7 +228,7 @@ def test_a_damaged_repository_gives_back_what_is_whole_and_a_failed_restore_leav
     assert _rows(node, "SELECT count(*) FROM good") == [[1000]]
 
 
-def test_a_repository_on_a_server_is_used_through_its_failures_and_nobody_reads_its_secrets(node: Node) -> None:
+def test_an_s3_repository_survives_server_errors_and_its_secrets_stay_hidden(node: Node) -> None:
     with S3Server() as server:
         create = (
             f"CREATE REPOSITORY r TYPE s3 WITH (bucket = '{BUCKET}', access_key = '{ACCESS_KEY}', "
@@ -244,7 +244,7 @@ def test_a_repository_on_a_server_is_used_through_its_failures_and_nobody_reads_
         node.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
         sent = len(server.objects)
         node.sql(f"CREATE SNAPSHOT r.again ALL {WAIT}")
-        assert len(server.objects) == sent + 2  # the files are there already
+        assert len(server.objects) == sent + 2  # the data files already exist
         node.sql("DROP TABLE t")
         server.troubles.extend(["", "cut", "", "error", "", "slow down"])
         node.sql(f"RESTORE SNAPSHOT r.s TABLE t {WAIT}")
@@ -277,7 +277,7 @@ def test_a_running_snapshot_is_stopped_and_leaves_nothing(node: Node) -> None:
     node.sql("DROP REPOSITORY slow")
 
 
-def test_a_repository_behind_a_web_server_is_read_and_others_are_refused(node: Node) -> None:
+def test_an_allowed_url_repository_is_read_and_others_are_refused(node: Node) -> None:
     _repository(node)
     node.sql("CREATE TABLE t (a INTEGER)")
     node.sql("INSERT INTO t SELECT * FROM generate_series(1, 100)")

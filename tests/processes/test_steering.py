@@ -1,4 +1,4 @@
-"""ALTER CLUSTER on real processes: a master that steps down, a node that is taken out of service."""
+"""Tests ALTER CLUSTER on real processes: stepping down and decommissioning."""
 
 from __future__ import annotations
 
@@ -52,7 +52,8 @@ def test_a_master_steps_down_and_nodes_are_decommissioned(tmp_path: Path) -> Non
 
         asked.sql("SET GLOBAL TRANSIENT cluster.graceful_stop.min_availability = 'none'")
         asked.sql("CREATE TABLE u (a INTEGER) CLUSTERED INTO 3 SHARDS")
-        asked.sql(f"ALTER CLUSTER DECOMMISSION {json.dumps(asked.name)}")  # by its quoted name, of itself
+        # the node decommissions itself, by its quoted name
+        asked.sql(f"ALTER CLUSTER DECOMMISSION {json.dumps(asked.name)}")
         assert asked.process is not None
         assert asked.process.wait(30) == 0
         left = [node for node in rest if node is not asked]
@@ -60,7 +61,7 @@ def test_a_master_steps_down_and_nodes_are_decommissioned(tmp_path: Path) -> Non
         assert left[0].sql("ALTER CLUSTER REROUTE RETRY FAILED")["rowcount"] == 0
 
 
-def test_every_response_carries_the_version_of_the_state_and_it_never_falls(tmp_path: Path) -> None:
+def test_every_response_carries_the_state_version_which_never_decreases(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
 
         def version(node: Node, path: str) -> int:

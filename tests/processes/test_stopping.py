@@ -1,4 +1,4 @@
-"""A node that is stopped answers what it was asked, and tells its clients to go elsewhere."""
+"""Tests that a stopping node finishes its running statements and notifies its idle clients."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from demo.processes import Cluster, Node
 
 
 def _asked(node: Node, answers: list[Any]) -> threading.Thread:
-    """A client with a statement that takes a second."""
+    """Start a client thread that runs a one-second statement."""
 
     def ask() -> None:
         answers.append(node.sql("SELECT pg_sleep(1), 'done'", timeout_s=30)["rows"][0][1])
@@ -25,7 +25,7 @@ def _asked(node: Node, answers: list[Any]) -> threading.Thread:
     return thread
 
 
-def test_statements_are_finished_and_idle_clients_told(tmp_path: Path) -> None:
+def test_running_statements_finish_and_idle_clients_are_notified(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         idle = psycopg.connect(f"host=127.0.0.1 port={node.psql_port} user=crate", autocommit=True)
@@ -38,7 +38,7 @@ def test_statements_are_finished_and_idle_clients_told(tmp_path: Path) -> None:
             pass
         assert node.process is not None
         node.process.send_signal(signal.SIGTERM)
-        # libpq takes an error for a notice if it comes together with the end of an answer.
+        # libpq treats an error as a notice if it arrives together with the end of a reply.
         assert select.select([idle], [], [], 30)[0]
         with pytest.raises(psycopg.errors.AdminShutdown):
             idle.execute("SELECT 1")
@@ -49,7 +49,7 @@ def test_statements_are_finished_and_idle_clients_told(tmp_path: Path) -> None:
         assert node.process.wait(10) == 0
 
 
-def test_the_second_signal_ends_it_at_once(tmp_path: Path) -> None:
+def test_a_second_signal_stops_the_node_immediately(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         assert node.process is not None

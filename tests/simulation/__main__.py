@@ -1,14 +1,14 @@
-"""``python -m tests.simulation``: the proofs of coordination, as long as wanted, and single seeds again with their story.
+"""``python -m tests.simulation`` runs the simulations at any scale, and replays single seeds with their event log.
 
     python -m tests.simulation                      everything, SCALE times what the test suite does (default 100)
     python -m tests.simulation kernel|cluster|trio|replication|nodes|mutants|nodes-mutants|determinism
-    python -m tests.simulation replay SEED [MUTANT] one history of the cluster simulation, told to the end
+    python -m tests.simulation replay SEED [MUTANT] one history of the cluster simulation, with all events
     python -m tests.simulation kernel-replay SEED [MUTANT]
     python -m tests.simulation nodes-replay SEED SECONDS [RULE]
-                                                    one of whole nodes, with what they log; RULE: which is broken
-    python -m tests.simulation digests FIRST COUNT  what the determinism check compares between two processes
+                                                    one history of whole nodes, with logs; RULE names a mutant
+    python -m tests.simulation digests FIRST COUNT  the digests that the determinism check compares
 
-Runs on every core. Ends with one line of figures and ``N passed, N failed``; exit status 1 if anything failed.
+It uses all cores. It ends with a line of statistics and ``N passed, N failed``, and exits with 1 if anything failed.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from tests.simulation.runs import (
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run what the arguments say; returns the exit status."""
+    """Run the command in the arguments and return the exit status."""
     command = arguments[0] if arguments else "all"
     match command:
         case "replay":

@@ -1,16 +1,19 @@
-"""What must hold at every step of a simulated cluster, whatever is broken at the time.
+"""Checks the invariants that must hold at every step of a simulated cluster, under any faults.
 
-The checker sees every state published, every commit, every state shown to a node and every answer to a client:
+The checker sees every publication, commit, applied state and reply to a client. The invariants are:
 
-1. one node publishes in a term;                      5. only committed states are applied;
-2. one state exists per term and version;             6. the version applied never falls while a process lives;
-3. one committed state exists per version;            7. an acknowledged command is in every later committed state;
-4. each committed state descends from all before it;  8. a command that was refused is in none.
+1. One node publishes in a term.
+2. One state exists per term and version.
+3. One committed state exists per version.
+4. Each committed state descends from all earlier ones.
+5. Only committed states are applied.
+6. The applied version never decreases while a process lives.
+7. An acknowledged command is in every later committed state.
+8. A refused command is in no committed state.
 9. The voting configuration changes only when its last change is committed.
 
-Source: the invariants of the TLA+ model of Elasticsearch 7's coordination, as far as they speak of what can be seen.
-Every event goes into a digest, so that two runs of a seed can be compared bit for bit, and the last ones make the story
-that a failure prints.
+They are the observable invariants of the TLA+ model of Elasticsearch 7's coordination. Every event goes into a digest,
+so that two runs of a seed can be compared exactly. The most recent events form the log that a failure prints.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ At = tuple[int, int]
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    """Raised when an invariant is violated."""
 
 
 def at(state: ClusterState) -> At:
@@ -32,7 +35,7 @@ def at(state: ClusterState) -> At:
 
 
 class Checker:
-    """Raises :class:`Violation` from whatever method sees the promise broken."""
+    """Observes a simulated cluster. Any method raises :class:`Violation` when it sees an invariant violated."""
 
     def __init__(self, *, story_length: int = 200) -> None:
         self.publishers: dict[int, str] = {}
@@ -48,7 +51,7 @@ class Checker:
         self._newest = 0
 
     def tell(self, now: float, node_id: str, what: str) -> None:
-        """An event, for digest and story."""
+        """Add an event to the digest and the event log."""
         line = f"{now:10.4f}  {node_id:<4} {what}"
         self.events += 1
         self._digest.update(line.encode())
@@ -84,7 +87,7 @@ class Checker:
         return self._newest
 
     def on_commit(self, where: At) -> None:
-        """Somebody says that the state at ``where`` is committed."""
+        """Record and check a node's claim that the state at ``where`` is committed."""
         version = where[1]
         known = self.committed.get(version)
         if known == where:
@@ -139,7 +142,9 @@ class Checker:
         self.refused.add(command)
 
     def at_rest(self, states: dict[str, ClusterState]) -> None:
-        """All faults are over: every node has the same state, and all that was acknowledged is in it."""
+        """Check, after all faults have ended, that every node has the same state and that it contains all acknowledged
+        commands.
+        """
         places = {node_id: at(state) for node_id, state in states.items()}
         if len(set(places.values())) != 1:
             raise Violation(f"the healed cluster does not agree: {places}")

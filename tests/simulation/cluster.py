@@ -1,8 +1,8 @@
-"""A cluster of coordination cores on simulated time, network, disks and clocks: the host of the core without trio.
+"""Runs a cluster of coordinators on simulated time, network, disks and clocks, without trio.
 
-It keeps the host's one rule (a ``Persist`` is durable before any later effect and before the next event) and breaks
-everything else: processes crash before, within and after a write, stop for seconds and go on, have slow or failing disks
-and clocks that run fast or slow. A disk is what survives a crash: (term, accepted state).
+It keeps the driver's one rule (a ``Persist`` is durable before any later effect and before the next event) and breaks
+everything else. Processes crash before, during and after a write, pause for seconds, and have slow or failing disks and
+drifting clocks. A disk is what survives a crash: (term, accepted state).
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ class Process:
 
 
 class SimulatedCluster:
-    """``run(until)`` moves time; all else may be called in between, or by what is scheduled."""
+    """A simulated cluster of coordinators.
+
+    ``run_for`` advances time; other methods may be called in between or by scheduled events.
+    """
 
     def __init__(
         self,
@@ -76,26 +79,27 @@ class SimulatedCluster:
         self.checker = Checker(story_length=story_length)
         self.settings = settings or CoordinationSettings()
         self.ids = [f"n{number}" for number in range(nodes)]
-        #: The last ones vote never.
+        #: The last nodes are not master-eligible.
         self.data_only = set(self.ids[nodes - data_only :])
         self.voters = [node_id for node_id in self.ids if node_id not in self.data_only]
         self.disks: dict[str, Disk] = {node_id: (0, ClusterState()) for node_id in self.ids}
         self.processes: dict[str, Process] = {}
         self.network = Network(self.loop, self.chance.stream("network"), self.post)
         self.answers: dict[int, str] = {}
-        #: Longest time of a write, and the speed of a clock, where they are not the usual ones.
+        #: The longest write time and the clock rate of the nodes that deviate from the defaults.
         self.write_s: dict[str, float] = {}
         self.clock_rate: dict[str, float] = {}
         #: Nodes that crash at their next write: ``before``, ``within`` or ``after`` it.
         self.crash_at_write: dict[str, str] = {}
         self.crashes = self.elections = self.steps = 0
-        #: What a write leaves on the disk; mutants lie here.
+        #: Computes the disk contents after a write. Mutants replace it to lose data.
         self.store: Callable[[Disk, Disk], Disk] = lambda old, new: new
         self._disk_chance = self.chance.stream("disk")
         self._core_chance = self.chance.stream("core")
         self._incarnation = 0
         self._last_ticket = 0
-        #: Ticket → the ticket of the first request for the same change, which is its mark in the state; and since when it is asked for.
+        #: Maps each ticket to the first ticket for the same change, which is its marker in the state; and each marker
+        #: to the state version at its first submission.
         self._marks: dict[int, int] = {}
         self._since: dict[int, int] = {}
         self._delays: dict[str, float] = {}
@@ -156,7 +160,7 @@ class SimulatedCluster:
             self._tell_disconnected(node_id)
 
     def stop(self, node_id: str) -> None:
-        """A clean stop: it says goodbye, then its connections break."""
+        """Stop a node cleanly: it sends Leave, and then its connections break."""
         if not self.is_up(node_id):
             return
         self.checker.tell(self.now, node_id, "stops")
@@ -177,7 +181,7 @@ class SimulatedCluster:
             self.post(node_id, Disconnected(gone))
 
     def reset_connection(self, one: str, other: str) -> None:
-        """The connection breaks, and is there again soon."""
+        """Break the connection between two nodes, and restore it shortly afterwards."""
         for a, b in ((one, other), (other, one)):
             self.post(a, Disconnected(b))
             self.loop.schedule(0.05, self._reconnected, a, b)
@@ -187,7 +191,7 @@ class SimulatedCluster:
             self.post(one, Connected(other))
 
     def pause(self, node_id: str) -> None:
-        """SIGSTOP: nothing runs, everything waits."""
+        """Pause a node, as SIGSTOP does."""
         if self.is_up(node_id):
             self.processes[node_id].is_paused = True
             self.checker.tell(self.now, node_id, "pauses")
@@ -243,7 +247,7 @@ class SimulatedCluster:
                     self.loop.schedule(delay_s, self._fire, node_id, process, TimerFired(name, generation))
                 case Persist(term, state):
                     if state.master_id == node_id and at(state) not in checker.states:
-                        # A cluster of one sends its state to nobody; its own disk is where it is published.
+                        # A single node sends its state to no other, so the write is its publication.
                         checker.on_publish(node_id, state, at(self.disks[node_id][1]))
                     self._write(node_id, process, (term, state), effects)
                     return
@@ -315,10 +319,10 @@ class SimulatedCluster:
     # --- clients and observers ---------------------------------------------------------------------------------------
 
     def submit(self, node_id: str, *, again: int | None = None) -> int:
-        """Ask a node for a change that leaves its mark in the state; only the master takes it.
+        """Submit a change that leaves a marker in the state, and return its ticket. Only the master accepts it.
 
-        ``again``: the ticket of a change whose answer was lost. The mark tells which request made it, so that a change that is
-        made twice is seen.
+        ``again`` is the ticket of a change whose reply was lost. The marker records which request applied it, so that a
+        double application is detected.
         """
         self._last_ticket = ticket = self._last_ticket + 1
         self._marks[ticket] = mark = ticket if again is None else self._marks[again]
@@ -332,13 +336,13 @@ class SimulatedCluster:
         return ticket
 
     def command(self, node_id: str, command: Command) -> int:
-        """Ask a node for a change that leaves no mark of the checker's."""
+        """Submit a command that the checker does not track, and return its ticket."""
         self._last_ticket += 1
         self.post(node_id, Submitted(self._last_ticket, Change(command)))
         return self._last_ticket
 
     def retire(self, *node_ids: str) -> None:
-        """Ask the master to have these nodes vote no more."""
+        """Ask the master to remove these nodes from the voting configuration."""
         for leader in self.leaders:
             self._last_ticket += 1
             self.post(leader, Submitted(self._last_ticket, Change(RetireNodes(node_ids))))
@@ -351,7 +355,7 @@ class SimulatedCluster:
         return self.processes[node_id].core.kernel.accepted
 
     def heal(self) -> None:
-        """All faults end: every node runs, every connection works, every disk and clock is well."""
+        """End all faults: start or resume every node, and repair every connection, disk and clock."""
         self.checker.tell(self.now, "all", "healed")
         self.network.heal()
         self.write_s.clear()

@@ -1,9 +1,9 @@
-"""What can go wrong with a cluster, drawn at random while a simulation runs.
+"""Injects random faults into a simulated cluster.
 
-Each fault is a function of the cluster and the stream of chance of faults; some repair what they broke after a while, the
-rest stays broken until a later draw heals everything. The list is the set of faults of the network (cut both ways, one
-way, a bridge, a ring of majorities, loss, delay, repetition, reset), of processes (crash noticed or not, crash at a write,
-all at once, pause, clean stop) and of machines (slow disk, clock rate).
+Each fault is a function of the cluster and a random stream. Some undo themselves after a while; the others last until a
+later draw heals everything. There are faults of the network (two-way and one-way partitions, a bridge, a ring of
+majorities, loss, delay, duplication, reset), of processes (noticed and unnoticed crashes, a crash at a write, a crash
+of all nodes, pause, clean stop) and of machines (slow disk, clock drift).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def cut_in_two(cluster: SimulatedCluster, chance: random.Random) -> None:
 
 
 def deaf_node(cluster: SimulatedCluster, chance: random.Random) -> None:
-    """It is heard by nobody, or hears nobody, or only some."""
+    """Cut one node off from a random subset of the others, in one direction."""
     one = chance.choice(cluster.ids)
     some = [n for n in cluster.ids if chance.random() < 0.7]
     if chance.random() < 0.5:
@@ -38,7 +38,7 @@ def isolated_master(cluster: SimulatedCluster, chance: random.Random) -> None:
 
 
 def bridge(cluster: SimulatedCluster, chance: random.Random) -> None:
-    """Two halves that both still hear one node."""
+    """Split the cluster into two halves that can both still reach one node."""
     middle = chance.choice(cluster.ids)
     rest = [n for n in cluster.ids if n != middle]
     half = rest[: len(rest) // 2]
@@ -46,7 +46,7 @@ def bridge(cluster: SimulatedCluster, chance: random.Random) -> None:
 
 
 def ring_of_majorities(cluster: SimulatedCluster, chance: random.Random) -> None:
-    """Every node hears a majority, no two hear the same one."""
+    """Partition the cluster so that every node reaches a majority, and no two reach the same one."""
     ring = chance.sample(cluster.ids, len(cluster.ids))
     reach = len(ring) // 2 // 2 + 1
     for place, node_id in enumerate(ring):
@@ -84,7 +84,7 @@ def crash_at_a_write(cluster: SimulatedCluster, chance: random.Random) -> None:
 
 
 def election_among_the_dying(cluster: SimulatedCluster, chance: random.Random) -> None:
-    """The master goes, and whoever votes for the next one may crash while the vote is written."""
+    """Crash the master, and let some voters crash while they persist their vote for the next one."""
     for node_id in cluster.ids:
         if chance.random() < 0.5:
             cluster.crash_at_write[node_id] = chance.choice(["before", "within", "after"])
@@ -117,7 +117,7 @@ def slow_disk(cluster: SimulatedCluster, chance: random.Random) -> None:
 
 
 def bad_disk(cluster: SimulatedCluster, chance: random.Random) -> None:
-    """The probe of a node's disk fails or is slow for a while: it must not be master, and need not be a member."""
+    """Make a node's disk unhealthy for a while. The node must not be master then, and need not be a member."""
     node_id = chance.choice([*cluster.leaders, *cluster.ids])
     cluster.post(node_id, HealthChanged("the disk is slow"))
     cluster.loop.schedule(chance.uniform(0.5, 10), cluster.post, node_id, HealthChanged(None))
@@ -129,7 +129,7 @@ def step_down(cluster: SimulatedCluster, chance: random.Random) -> None:
 
 
 def retirement(cluster: SimulatedCluster, chance: random.Random) -> None:
-    """Some nodes shall not vote, for a while."""
+    """Remove some nodes from the voting configuration for a while."""
     cluster.retire(*chance.sample(cluster.voters, chance.randrange(1, max(2, len(cluster.voters) // 2))))
     cluster.loop.schedule(chance.uniform(1, 10), cluster.retire)
 
@@ -168,7 +168,7 @@ FAULTS: tuple[Fault, ...] = (
 
 
 def faults_until(cluster: SimulatedCluster, end: float, *, every_s: float = 3.0) -> Generator[float, None, None]:
-    """A script for the event loop: a fault every few seconds."""
+    """Inject a random fault every few seconds until ``end``. This is a script for the event loop."""
     chance = cluster.chance.stream("faults")
     while True:
         yield chance.expovariate(1 / every_s)
@@ -180,7 +180,9 @@ def faults_until(cluster: SimulatedCluster, end: float, *, every_s: float = 3.0)
 
 
 def clients_until(cluster: SimulatedCluster, end: float, name: str) -> Generator[float, None, None]:
-    """A client that asks any node and waits for the answer up to eight seconds; if it is lost it asks again for the same."""
+    """Submit changes to random nodes until ``end``, waiting up to eight seconds for each reply and sometimes
+    resubmitting.
+    """
     chance = cluster.chance.stream(f"client {name}")
     while cluster.now < end:
         ticket = cluster.submit(chance.choice([*cluster.leaders, *cluster.ids]))

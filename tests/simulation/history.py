@@ -1,4 +1,6 @@
-"""One simulated history from its seed: faults while clients work, then everything healed, and progress required."""
+"""Runs one simulated history from its seed: clients work under faults, then everything is healed and must make
+progress.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +10,14 @@ from tests.simulation.checker import Violation
 from tests.simulation.cluster import SimulatedCluster
 from tests.simulation.faults import clients_until, faults_until
 
-#: After the faults: how long until all nodes must agree, and until one more change must be done.
+#: The time allowed after the faults for all nodes to agree, and then for one more change to complete.
 _SETTLE_S, _PROGRESS_S = 60.0, 5.0
 _CLIENTS = 3
 
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What a seed gave."""
+    """The statistics of one simulated history."""
 
     seed: int
     nodes: int
@@ -29,12 +31,12 @@ class History:
 
 
 def nodes_of(seed: int) -> int:
-    """3, 5, 7 or 9 nodes; the larger clusters less often, because they cost more."""
+    """Return the cluster size for a seed: 3, 5, 7 or 9. Larger clusters are rarer because they cost more."""
     return (3, 5, 3, 7, 3, 5, 9, 5)[seed % 8]
 
 
 def explore(seed: int, *, seconds: float, nodes: int | None = None, cluster: SimulatedCluster | None = None) -> History:
-    """Run a seed. Raises Violation."""
+    """Run the history of a seed and return its statistics. Raise Violation if an invariant fails."""
     count = nodes or nodes_of(seed)
     if cluster is None:
         cluster = SimulatedCluster(seed=seed, nodes=count, data_only=1 if count > 3 and seed % 3 == 0 else 0)

@@ -1,9 +1,9 @@
-"""The safety kernel alone, at random: no clock, no timers, no disks but what was saved; any message may arrive at any time,
-any number of times, or never.
+"""Explores `CoordinationState` alone at random, without clocks or timers. Any message may arrive at any time,
+repeatedly or never.
 
-This reaches what a cluster with sensible timing hardly ever does: a node that restarts between a vote and its use, a
-configuration replaced twice while nobody looks, a commit that arrives a hundred steps late. A *profile* says what is likely,
-because some mistakes only show when one kind of event is frequent.
+This reaches situations that realistic timing hardly ever produces: a restart between a vote and its use, a
+configuration replaced twice unnoticed, a commit that arrives a hundred steps late. A *profile* sets the probabilities,
+because some bugs appear only when one kind of event is frequent.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from tests.simulation.checker import Checker, Violation, at
 
 replace = msgspec.structs.replace
 Disk = tuple[int, ClusterState]
-#: Older messages are forgotten, so that a history stays in memory.
+#: Older messages are dropped, to bound the memory of a history.
 _MESSAGES_MAX: Final = 4_000
 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """Chances per step, and the sizes of things."""
+    """The cluster sizes, number of terms and per-step probabilities of one kind of history."""
 
     nodes: tuple[int, ...]
     terms: int
@@ -35,7 +35,7 @@ class Profile:
     restart: float
     publication: float
     reconfiguration: float
-    #: A message is one of the newest so often, else any that was ever sent.
+    #: The probability of delivering one of the newest messages instead of any earlier one.
     newest: float
     smallest_configs: bool = False
 
@@ -59,7 +59,10 @@ class _Message:
 
 
 class KernelExplorer:
-    """One history of a few kernels. Raises Violation, or AssertionError from the kernel's own check."""
+    """One random history of a few `CoordinationState` instances.
+
+    It raises Violation, or AssertionError from their own checks.
+    """
 
     def __init__(self, seed: int, *, store: Callable[[Disk, Disk], Disk] = lambda old, new: new) -> None:
         self._chance = random.Random(f"kernel/{seed}")
@@ -76,7 +79,7 @@ class KernelExplorer:
         self._begin_with(self._any_config())
 
     def begin(self, voters: int) -> None:
-        """Begin anew with so many nodes, all of them voters."""
+        """Start over with this many nodes, all of them voters."""
         self.ids = [f"n{number}" for number in range(voters)]
         self.kernels.clear()
         self._begin_with(tuple(self.ids))
@@ -89,10 +92,13 @@ class KernelExplorer:
         self.kernels = {node_id: CoordinationState(term=0, accepted=first) for node_id in self.ids}
 
     def elect_and_commit(self, group: list[str]) -> bool:
-        """The first of a group stands for election among the group alone, and publishes; whether that is committed."""
+        """Let the group's first node run for election within the group and publish a state.
+
+        Return True if that is committed.
+        """
         term, candidate = self._next_term, self.kernels[group[0]]
         self._next_term += 1
-        for node_id in group:  # its own vote first: a candidate that has not entered the term counts none
+        for node_id in group:  # its own vote first: a candidate counts no votes before it enters the term
             candidate.join(node_id, self.kernels[node_id].start_join(term))
         if not candidate.has_won:
             return False
@@ -107,7 +113,7 @@ class KernelExplorer:
         return is_committed
 
     def run(self, steps: int) -> int:
-        """Take so many steps; returns how many states were committed."""
+        """Run this many steps and return the number of committed states."""
         step = self._step
         for _ in range(steps):
             try:

@@ -1,7 +1,7 @@
-"""Simulated time: a queue of functions to call, ordered by when. Nothing in a simulation happens anywhere else.
+"""Provides simulated time, as a queue of scheduled calls through which everything in a simulation runs.
 
-Chance comes in streams, one per concern, all from one seed: a further consumer in one concern does not change what happens
-in the others, so that an old seed stays the history it was as far as possible.
+Randomness comes in named streams, one per concern, all derived from one seed. A new consumer in one concern does not
+affect the others, so an old seed keeps its history as far as possible.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from typing import Any
 
 
 class EventLoop:
-    """``run(until)`` moves time; functions called schedule others. Equal times run in the order they were scheduled."""
+    """A discrete-event loop. ``run(until)`` advances time, and calls due at the same time run in the order they were
+    scheduled.
+    """
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -25,7 +27,7 @@ class EventLoop:
         heapq.heappush(self._queue, (self.now + delay_s, self._scheduled, function, arguments))
 
     def spawn(self, script: Generator[float, None, None]) -> None:
-        """Run a script that yields how long to wait before it goes on."""
+        """Run a generator that yields the number of seconds to wait before it continues."""
 
         def go_on() -> None:
             for delay_s in script:
@@ -43,7 +45,9 @@ class EventLoop:
 
 
 class Chance:
-    """Streams of random numbers by name. Seeded with text: the same in every process, whatever its hash seed."""
+    """Named random streams. They are seeded with strings, so they are the same in every process regardless of its hash
+    seed.
+    """
 
     def __init__(self, seed: int) -> None:
         self._seed = seed

@@ -1,8 +1,8 @@
-"""Deliberate mistakes in coordination, each of which the explorers must find.
+"""Defines deliberate bugs in coordination, each of which the explorers must find.
 
-A mutant is one rule taken out of the product's code, for as long as its context lasts, in the process that runs it. What
-finds it is the kernel explorer, the cluster simulation, or both; a mutant that nothing finds would mean that the rule is
-not needed or that the explorers are blind.
+A mutant removes one rule from the product's code, in the current process and for the duration of its context. The
+kernel explorer, the cluster simulation or both must detect it. An undetected mutant would mean that the rule is
+unnecessary or that the explorers have a blind spot.
 """
 
 from __future__ import annotations
@@ -27,13 +27,15 @@ Store = Callable[[Disk, Disk], Disk]
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """``change`` is entered around the whole run; ``store`` replaces what a write leaves on disk."""
+    """One deliberate bug. ``change`` is a context manager around the whole run, and ``store`` replaces what a write
+    leaves on disk.
+    """
 
     name: str
     what: str
     change: Callable[[], contextlib.AbstractContextManager[Any]] = contextlib.nullcontext
     store: Store = lambda old, new: new
-    #: Kernel explorer, cluster simulation: which one is asked to find it.
+    #: The explorers that are expected to find it.
     explorers: tuple[str, ...] = ("kernel", "cluster")
 
 
@@ -110,7 +112,7 @@ def _values_without(**rules: bool) -> Callable[[], Any]:
     def client_value(self: CoordinationState, state: ClusterState) -> None:
         _client_value(self, state, **rules)
 
-    return _kernel("client_value", client_value)
+    return _kernel("begin_publication", client_value)
 
 
 def _accept_any_term(self: CoordinationState, state: ClusterState) -> None:
@@ -148,7 +150,7 @@ def _half_is_enough(votes: Any, config: Any) -> bool:
 def _half_quorum() -> Iterator[None]:
     with (
         patch.object(kernel_module, "is_quorum", _half_is_enough),
-        # The kernel's own check would only say that it knows better.
+        # Disable the internal assertions, which would otherwise trip first.
         patch.object(CoordinationState, "check", lambda self: None),
     ):
         yield
@@ -191,13 +193,13 @@ def _lost_is_refused() -> Iterator[None]:
         for ticket, _ in answers:
             self._outbox.add(Refused(ticket))
 
-    with patch.object(Leadership, "_lose", lose):
+    with patch.object(Leadership, "_report_unknown_outcomes", lose):
         yield
 
 
 @contextlib.contextmanager
 def _forgets_what_is_done() -> Iterator[None]:
-    with patch.object(DoneChanges, "_contains", lambda self, change: False):
+    with patch.object(DoneChanges, "_is_applied", lambda self, change: False):
         yield
 
 
@@ -216,7 +218,7 @@ def _applies_before_the_commit() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _answers_before_the_disk() -> Iterator[None]:
-    """The effects of a step in another order: what must be durable comes last."""
+    """Reorder the effects of each step so that Persist comes last."""
     original = coordinator_module.Outbox.take
 
     def take(self: Any) -> Any:
@@ -237,7 +239,7 @@ def _forgets_states(old: Disk, new: Disk) -> Disk:
 
 
 def _forgets_commits(old: Disk, new: Disk) -> Disk:
-    """A state that is on the disk already is not written again, although its configuration is committed now."""
+    """Skip rewriting a state that is already on disk, even though its configuration is now committed."""
     is_same = (old[1].coordination.term, old[1].version) == (new[1].coordination.term, new[1].version)
     return (new[0], old[1]) if is_same else new
 

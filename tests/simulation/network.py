@@ -1,7 +1,7 @@
-"""A network that loses, delays, repeats and reorders messages, and can be cut in one direction or both.
+"""Simulates a network that loses, delays, duplicates and reorders messages, and can be cut in one direction or both.
 
-A cut is silent, as dropped packets are: nobody is told. A reset is not: both ends hear that the connection broke, and a
-little later that there is a new one.
+A cut is silent, like dropped packets. After a reset, both ends are notified that the connection broke, and a little
+later that there is a new one.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from cratepy.cluster.coordination.messages import Event
 from tests.simulation.loop import EventLoop
 
 _USUAL_DELAY_S = (0.0005, 0.005)
-#: One message of a hundred takes much longer, so that it arrives after what was sent later.
+#: One message in a hundred takes much longer, so that later ones overtake it.
 _STRAGGLER_CHANCE, _STRAGGLER_S = 0.01, 2.0
 
 
 class Network:
-    """``deliver(target, event)`` is called when a message arrives."""
+    """A faulty network that calls ``deliver(target, event)`` when a message arrives."""
 
     def __init__(self, loop: EventLoop, chance: random.Random, deliver: Callable[[str, Event], None]) -> None:
         self._loop = loop
         self._chance = chance
         self._deliver = deliver
-        #: (source, target) pairs that nothing passes.
+        #: The (source, target) pairs between which all messages are dropped.
         self.cuts: dict[tuple[str, str], None] = {}
         self.loss = 0.0
         self.repeat = 0.0
@@ -49,11 +49,11 @@ class Network:
             self._deliver(target, event)
 
     def cut(self, sources: Iterable[str], targets: Iterable[str]) -> None:
-        """One way: what the sources send does not reach the targets."""
+        """Drop all messages from the sources to the targets, in that direction only."""
         self.cuts |= dict.fromkeys((a, b) for a, b in product(sources, list(targets)) if a != b)
 
     def separate(self, side: Iterable[str], others: Iterable[str]) -> None:
-        """Both ways."""
+        """Drop all messages between the two groups, in both directions."""
         side, others = list(side), list(others)
         self.cut(side, others)
         self.cut(others, side)

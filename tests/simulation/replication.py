@@ -1,10 +1,11 @@
-"""Replication explored at random: one shard on a few nodes that die, are cut off, lose their disks and come back.
+"""Explores the replication of one shard at random, on a few nodes that die, are cut off, lose their disks and return.
 
-The rules are the real ones: what the master may do (``cluster.commands``, ``cluster.copies``) and what a primary may confirm
-(``execution.replication.group``). Copies are lists of operations; messages arrive late or never, and nodes see states late. What must hold:
+It uses the real rules for what the master may do (:mod:`cratepy.cluster.commands`, :mod:`cratepy.cluster.copies`) and
+what a primary may acknowledge (:mod:`cratepy.execution.replication.group`). Copies are lists of operations, messages
+arrive late or never, and nodes see states late. The invariants are:
 
-* whatever was acknowledged or read is in the log of every copy that anybody reads or that becomes primary;
-* two copies with an operation of the same number and term have the same operations up to there.
+- Every acknowledged or read write is in the log of every copy that is read or becomes primary.
+- Two copies that have an operation with the same seq_no and term have the same operations up to it.
 """
 
 from __future__ import annotations
@@ -41,28 +42,28 @@ UUID = "uuid-t"
 NODES = "abcd"
 replace = msgspec.structs.replace
 Item = TypeVar("Item")
-#: States hold the same objects as long as nodes are the same.
+#: Cached, so that states share the same objects while the nodes are unchanged.
 _member_of = functools.cache(lambda node_id, incarnation: node(node_id, incarnation=incarnation))
 
 
 class Violation(AssertionError):
-    """Something that must hold does not."""
+    """Raised when an invariant is violated."""
 
 
 class Copy:
-    """A copy that is open on a node; for :class:`CopyGroup` it is a shard."""
+    """A shard copy that is open on a node. It stands in for the shard of a `ReplicationGroup`."""
 
     def __init__(self, name: str, log: list[tuple[int, int]], term: int) -> None:
         self.name = name
-        #: (primary term, what was written), one after the other: the disk's, so it outlives the process.
+        #: The (primary term, write) entries in order. The list belongs to the disk, so it outlives the process.
         self.log = log
         self.term = term
         self.is_leading = False
         self.confirmation: Confirmation | None = None
         self.group: CopyGroup | None = None
-        #: What was found when it was opened may have been on its way.
+        #: The last seq_no at opening. Operations up to it may not have been replicated yet.
         self.opened = len(log) - 1
-        #: The part of a shard that :class:`CopyGroup` speaks to is this object, too.
+        #: This object also stands in for the shard's replication component.
         self.replication = self
 
     @property
@@ -75,7 +76,7 @@ class Copy:
         self.confirmation = confirmation
 
     def forget_history(self, seq_no: int) -> None:
-        """Everything is kept."""
+        """Do nothing: the model keeps the whole history."""
 
 
 @dataclass(slots=True)
@@ -86,14 +87,14 @@ class Node:
     state: ClusterState
     is_alive: bool = True
     is_cut: bool = False
-    #: It may answer reads by key without asking anybody.
+    #: True if the node may serve reads by key without contacting another node.
     has_lease: bool = True
     incarnation: int = 1
     disk: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
     copy: Copy | None = None
-    #: Replicas that this primary has asked what they have, and what they have to reach before they are complete.
+    #: The replicas that this primary replicates to, with the seq_no that each must reach to be in sync.
     following: dict[str, int | None] = field(default_factory=dict)
-    #: Which attempt of each of them this is.
+    #: The allocation attempt of each copy.
     attempts: dict[str, int] = field(default_factory=dict)
 
     @property
@@ -102,10 +103,13 @@ class Node:
 
 
 class World:
-    """See the module. ``broken`` names a rule of the nodes that does not hold; see ``mutants_of_replication``."""
+    """One random history of a replicated shard.
+
+    ``broken`` names a node rule to disable; see ``replication_mutants``.
+    """
 
     def __init__(self, seed: object, broken: str = "") -> None:
-        #: From 0 to 1; the methods of ``random`` that are made of it cost more than most steps.
+        #: Returns a float from 0 to 1. The other methods of ``random`` would cost more than most steps.
         self.chance = random.Random(str(seed)).random
         self.broken = broken
         self.state = allocation.change_nodes(ClusterState(), {n: node(n) for n in NODES})
@@ -114,7 +118,7 @@ class World:
         self.nodes = {n: Node(n, self.state) for n in NODES}
         self._all_nodes = tuple(self.nodes.values())
         self.pending: list[Command] = []
-        #: What clients were told of.
+        #: The writes that clients have seen acknowledged or have read.
         self.known: set[int] = set()
         self.written = 0
         self.steps = 0
@@ -129,7 +133,7 @@ class World:
         ]  # fmt: skip
 
     def run(self, steps: int) -> None:
-        """So many steps. Raises Violation."""
+        """Run this many random steps. Raise Violation if an invariant fails."""
         actions, chance = self._actions, self.chance
         count = len(actions)
         for _ in range(steps):
@@ -156,7 +160,7 @@ class World:
             self.state = self._next(state)
 
     def _command(self) -> None:
-        """One of the commands that are under way; it may arrive twice."""
+        """Apply one of the commands in flight. It may stay in flight and arrive again."""
         if self.pending:
             index = int(self.chance() * len(self.pending))
             command = self.pending[index] if self.chance() < 0.1 else self.pending.pop(index)
@@ -167,7 +171,7 @@ class World:
             self.pending.append(command)
 
     def _member(self) -> None:
-        """Who is gone is taken out of the cluster, who is there is taken in."""
+        """Remove the silent nodes from the cluster and add the reachable ones."""
         here: dict[str, NodeInfo] = {}
         for known in self.nodes.values():
             is_silent = not known.is_alive or (known.is_cut and (not known.has_lease or self.broken == "lease"))
@@ -186,7 +190,7 @@ class World:
         self._apply(AlterTableSettings(name=name, settings={"number_of_replicas": replicas}))
 
     def _reroute(self) -> None:
-        """An operator cancels what is on a node, the primary too."""
+        """Cancel the copy on a random node, as an operator would, even if it is the primary."""
         node_id = self._choice(NODES)
         if node_id in self.state.nodes:
             self._apply(RerouteShard(table_uuid=UUID, shard=0, action="cancel", node=node_id, allows_primary=True))
@@ -212,7 +216,7 @@ class World:
         self._any_node().is_cut = True
 
     def _expire(self) -> None:
-        """A node that reaches nobody finds out."""
+        """End the lease of a random node if it is cut off."""
         cut = self._any_node()
         if cut.is_cut:
             cut.has_lease = False
@@ -221,7 +225,7 @@ class World:
         self._any_node().is_cut = False
 
     def _wipe(self) -> None:
-        """A disk is lost, if another complete copy is on another one."""
+        """Erase a dead node's disk, provided that another node has an in-sync copy."""
         down = [one for one in self._all_nodes if not one.is_alive]
         if not down:
             return
@@ -234,11 +238,11 @@ class World:
                     return
 
     def _see(self) -> None:
-        """A node applies the newest state."""
+        """Let a node apply the newest state."""
         newest = self.state
         behind = [one for one in self._all_nodes if one.state is not newest or not one.has_lease]
         viewer = self._choice(behind or [self._any_node()])
-        # A new process has to join first: the master still takes it for the one before.
+        # A new process must join first: the master still mistakes it for the previous one.
         is_member = self.state.nodes.get(viewer.id) == _member_of(viewer.id, viewer.incarnation)
         if viewer.is_alive and not viewer.is_cut and is_member:
             if viewer.state is not self.state:
@@ -247,7 +251,10 @@ class World:
             viewer.has_lease = True
 
     def _look_at(self, viewer: Node) -> None:
-        """What a node does with its copy under a new state: ``Replicator`` and ``ShardKeeper`` in few lines."""
+        """Update the node's copy for a new state.
+
+        This is a minimal model of the product's replication and shard lifecycle.
+        """
         routing = viewer.routing
         copy = viewer.copy
         mine = next((c for c in routing.copies if c.node_id == viewer.id), None)
@@ -331,7 +338,7 @@ class World:
     # --- clients -----------------------------------------------------------------------------------------------------
 
     def _leader(self) -> tuple[Node, Copy] | None:
-        """A node that takes its copy for the primary, whether it is or not."""
+        """Return a node that believes its copy to be the primary, rightly or not, together with that copy."""
         leading = [(owner, copy) for owner in self._all_nodes if (copy := owner.copy) is not None and copy.is_leading]
         if not leading:
             return None
@@ -357,7 +364,7 @@ class World:
             self.known.add(written)
 
     def _read(self) -> None:
-        """By key: everything that is confirmed, and nothing that anybody was told of may be missing."""
+        """Read by key up to the global checkpoint, and check that the copy lacks no write that a client has seen."""
         found = self._leader()
         if found is None or not found[0].has_lease:
             return
@@ -378,7 +385,7 @@ class World:
     # --- copies ------------------------------------------------------------------------------------------------------
 
     def _replicate(self) -> None:
-        """One message of a primary to a replica, and its answer, which may be lost."""
+        """Deliver one message from a primary to a replica, and its reply, which may be lost."""
         found = self._leader()
         if found is None or found[1].group is None:
             return
@@ -440,7 +447,7 @@ class World:
         mine.log.extend(copy.log[len(mine.log) : len(mine.log) + count])
         mine.term = copy.term
         if self.chance() < 0.1:
-            del owner.following[name]  # The answer is lost, and it is asked again.
+            del owner.following[name]  # The reply is lost, and the primary starts over.
             return
         group.reach(name, len(mine.log) - (0 if self.broken == "early" else 1))
         complete_at = owner.following[name]
@@ -453,7 +460,7 @@ class World:
             self._ask(ShardsStarted((started,)))
 
     def _report(self) -> None:
-        """A primary has copies struck off that hold it up."""
+        """Let a primary ask the master to mark the copies that hold it up as stale."""
         found = self._leader()
         if found is None or found[1].group is None or found[0].is_cut:
             return
@@ -462,7 +469,7 @@ class World:
         assert group is not None
         for name in group.behind():
             there = next((c for c in owner.routing.copies if c.allocation_id == name and c.node_id is not None), None)
-            # A former primary that does not answer is waited for until it cannot be read any more.
+            # An unresponsive former primary is waited for until its lease has ended.
             if there is not None and there.state == "leaving" and self.nodes[str(there.node_id)].has_lease:
                 continue
             self._stale(owner, name, copy.name)
@@ -482,7 +489,7 @@ class World:
 
 
 def explore(seeds: range, steps: int, broken: str = "") -> tuple[int, str | None]:
-    """Steps that were done, and the first violation with its seed."""
+    """Run the seeds, and return the number of completed steps and the first violation with its seed, if any."""
     done = 0
     for seed in seeds:
         world = World(seed, broken)

@@ -1,6 +1,6 @@
-"""Rules of replication that are broken on purpose: the explorer has to find each, or it is blind for it.
+"""Defines deliberate bugs in replication, each of which the explorer must find.
 
-Those of nodes are words that :class:`tests.simulation.replication.World` knows; those of the master are replaced functions.
+Node bugs are keywords that :class:`tests.simulation.replication.World` understands. Master bugs are patched functions.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from tests.simulation.replication import explore
 SEEDS_MAX: Final = 4_000
 replace = msgspec.structs.replace
 
-#: What a node does wrong.
+#: The node bugs, by keyword.
 OF_NODES: Final = {
     "lease": "a node is given up while it may still be read",
-    "strike": "a lost copy does not count any more before the master has struck it off",
-    "empty": "a complete copy that is not there is made anew",
-    "dirty": "what is not confirmed is shown",
-    "fence": "a replica obeys a primary that is none any more",
-    "tail": "what another primary never had is kept",
-    "early": "a replica says that it has what is on its way",
-    "join": "a copy is called complete before it counts",
-    "attempt": "news of a copy from before it was struck off is believed",
+    "strike": "a lost copy is not waited for although the master has not marked it stale",
+    "empty": "a missing in-sync copy is recreated empty",
+    "dirty": "writes above the global checkpoint are read",
+    "fence": "a replica obeys a demoted primary",
+    "tail": "a replica keeps operations that the new primary lacks",
+    "early": "a replica acknowledges an operation before it has arrived",
+    "join": "a copy is reported in sync before the primary tracks it",
+    "attempt": "a started report from before the copy was marked stale is accepted",
 }
 
 
@@ -69,19 +69,23 @@ _led_by = copies._led_by
 _update = CopyGroup.update
 _without_nodes = allocation._without_nodes
 
-#: What the master, or a primary, does wrong: where, and what instead.
+#: The bugs of the master or a primary, each as (object, attribute, replacement).
 OF_RULES: Final[dict[str, tuple[Any, str, Callable[..., Any]]]] = {
-    "a copy that is not complete leads": (copies, "_with_primary", _any_copy_leads),
-    "a primary that moved does not count until it is over": (copies, "_with_place_taken", _without_fence),
-    "a new primary has the term of the old one": (copies, "_led_by", _same_term),
-    "a copy whose node left is struck off at once": (allocation, "_without_nodes", _lost_is_struck_off),
+    "a copy that is not in sync is promoted": (copies, "_assign_primary", _any_copy_leads),
+    "a relocated primary leaves the in-sync set immediately": (copies, "_finish_relocation", _without_fence),
+    "a new primary has the term of the old one": (copies, "_promote", _same_term),
+    "a copy whose node left is marked stale immediately": (
+        allocation,
+        "_apply_membership_to_shard",
+        _lost_is_struck_off,
+    ),
     "a copy that joins is forgotten with the next state": (CopyGroup, "update", _forgets_who_joins),
 }
 
 
 @contextlib.contextmanager
 def broken(name: str) -> Iterator[str]:
-    """The world with this mutant; the word that it has to be told."""
+    """Activate the mutant, and yield the keyword to pass to `World`."""
     if name in OF_NODES:
         yield name
         return
@@ -91,6 +95,6 @@ def broken(name: str) -> Iterator[str]:
 
 
 def fate(name: str, steps: int) -> str | None:
-    """What the explorer says of the mutant, None if it does not find it."""
+    """Return the violation that the explorer finds for the mutant, or None."""
     with broken(name) as word:
         return explore(range(SEEDS_MAX), steps, word)[1]

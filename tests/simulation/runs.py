@@ -1,4 +1,7 @@
-"""Many seeds on many cores, and what came of them. The test suite and ``make sim`` call the same functions."""
+"""Runs many simulation seeds on all cores and summarizes the results.
+
+The test suite and ``make sim`` share these functions.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +33,14 @@ REPLICATION_STEPS: Final = 300
 CLUSTER_S: Final = 300.0
 TRIO_S: Final = 120.0
 NODES_S: Final = 30.0
-#: Seeds a mutant may live: an explorer that needs more is blind for it.
+#: The number of seeds within which each explorer must find a mutant.
 MUTANT_SEEDS_MAX: Final = {"kernel": 3_000, "cluster": 60, "nodes": 300}
 _ROOT: Final = Path(__file__).parents[2]
 
 
 @dataclass(slots=True)
 class Tally:
-    """Passed and failed things, the failures in words, and one line of figures."""
+    """The result of a simulation run: the number of passes, the failure messages and a line of statistics."""
 
     figures: str = ""
     passed: int = 0
@@ -50,7 +53,7 @@ class Tally:
 
 
 def make_cluster(seed: int, mutant: Mutant | None = None, *, story_length: int = 200) -> SimulatedCluster:
-    """The cluster of a seed: its size, and whether one node only holds data."""
+    """Create the simulated cluster for a seed, which determines its size and whether one node is data-only."""
     nodes = nodes_of(seed)
     data_only = 1 if nodes > 3 and seed % 3 == 0 else 0
     cluster = SimulatedCluster(seed=seed, nodes=nodes, data_only=data_only, story_length=story_length)
@@ -59,7 +62,7 @@ def make_cluster(seed: int, mutant: Mutant | None = None, *, story_length: int =
     return cluster
 
 
-# --- one seed, in whatever process -----------------------------------------------------------------------------------
+# --- one seed, in any process -----------------------------------------------------------------------------------------
 
 
 def _kernel_seed(seed: int) -> tuple[int, str]:
@@ -90,11 +93,11 @@ def _trio_seed(seed: int) -> tuple[History | None, str]:
 
 
 def _nodes_seed(seed: int, seconds: float) -> tuple[nodes_history.History | None, str]:
-    logging.disable()  # what nodes say is a part of the story, for who asks for it
+    logging.disable()  # node logs are captured only in a replay
     world = World(seed)
     try:
         return nodes_history.explore(world, seconds=seconds), ""
-    except Exception as error:  # whatever it is, the product must not raise it
+    except Exception as error:  # the product must not raise anything
         story = "\n    ".join(list(world.story)[-40:])
         return (
             None,
@@ -103,14 +106,14 @@ def _nodes_seed(seed: int, seconds: float) -> tuple[nodes_history.History | None
 
 
 def cause_of(error: BaseException) -> BaseException:
-    """The first error that is no group of others."""
+    """Return the first exception in a nested exception group, or the error itself."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
 def nodes_mutant_fate(name: str, seeds: int) -> tuple[int | None, str]:
-    """(the seed that finds the mutant of whole nodes, what it says)."""
+    """Return the first seed that detects a whole-node mutant and its error, or (None, "")."""
     logging.disable()
     with nodes_mutants.broken(name) as disk_faults:
         for seed in range(seeds):
@@ -122,7 +125,7 @@ def nodes_mutant_fate(name: str, seeds: int) -> tuple[int | None, str]:
 
 
 def _mutant_fate(name: str, explorer: str) -> tuple[int | None, str]:
-    """(the seed that finds the mutant, what it says)."""
+    """Return the first seed that detects a coordination mutant and its error, or (None, "")."""
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
     with mutant.change():
         for seed in range(MUTANT_SEEDS_MAX[explorer]):
@@ -136,14 +139,14 @@ def _mutant_fate(name: str, explorer: str) -> tuple[int | None, str]:
     return None, ""
 
 
-# --- many ------------------------------------------------------------------------------------------------------------
+# --- many seeds -------------------------------------------------------------------------------------------------------
 
 
 def _on_all_cores(
     function: Callable[..., Any], *arguments: Any, is_told: bool = False, what: str = ""
 ) -> Iterator[Any]:
     total, done, told = len(arguments[0]), 0, time.perf_counter()
-    # Fresh processes: what a mutant changed must not be inherited, and threads do not survive a fork.
+    # Spawn fresh processes: a mutant's patches must not be inherited, and threads do not survive a fork.
     with ProcessPoolExecutor(
         os.cpu_count(), mp_context=get_context("spawn"), initializer=end_with, initargs=(os.getpid(),)
     ) as pool:
@@ -199,7 +202,7 @@ def explore_trio(seeds: int, *, is_told: bool = False) -> Tally:
 
 
 def explore_nodes(seeds: int, *, seconds: float = NODES_S, is_told: bool = False) -> Tally:
-    """Whole nodes: everything of the product but its ports for clients."""
+    """Simulate whole nodes, which include all of the product except its client ports."""
     tally, histories = Tally(), []
     every = range(seeds), [seconds] * seeds
     for history, failure in _on_all_cores(_nodes_seed, *every, is_told=is_told, what="nodes seeds"):
@@ -219,7 +222,7 @@ def explore_nodes(seeds: int, *, seconds: float = NODES_S, is_told: bool = False
 
 
 def find_nodes_mutants(names: Sequence[str] = (), *, seeds: int = MUTANT_SEEDS_MAX["nodes"]) -> Tally:
-    """Every broken rule must be found within so many seeds."""
+    """Check that each whole-node mutant is detected within this many seeds."""
     tally, worst = Tally(), 0
     names = names or [*nodes_mutants.OF_CODE, *nodes_mutants.OF_DISKS]
     fates = _on_all_cores(nodes_mutant_fate, names, [seeds] * len(names))
@@ -233,7 +236,7 @@ def find_nodes_mutants(names: Sequence[str] = (), *, seeds: int = MUTANT_SEEDS_M
 
 
 def find_mutants() -> Tally:
-    """Every mutant must be found by at least one of the explorers that are asked."""
+    """Check that each coordination mutant is detected by the first explorer listed for it."""
     tally = Tally()
     cases = [(mutant.name, explorer) for mutant in MUTANTS for explorer in mutant.explorers[:1]]
     fates = _on_all_cores(_mutant_fate, [name for name, _ in cases], [explorer for _, explorer in cases])
@@ -264,7 +267,7 @@ def run_digests(first: int, count: int) -> list[str]:
 
 
 def replay_elsewhere(count: int) -> Tally:
-    """The same seeds in another process with another hash seed give the same events, bit for bit."""
+    """Check that the same seeds produce exactly the same events in another process with another hash seed."""
     tally = Tally()
     environment = {**os.environ, "PYTHONHASHSEED": "4711", "PYTHONPATH": str(_ROOT)}
     command = [sys.executable, "-m", "tests.simulation", "digests", "0", str(count)]
@@ -281,7 +284,7 @@ def replay_elsewhere(count: int) -> Tally:
 def _count(tally: Tally, failure: str, *, is_told: bool = False) -> None:
     if failure:
         tally.failures.append(failure)
-        if is_told:  # the end may be half an hour away
+        if is_told:  # the run may take another half hour
             print(f"  FAILED {failure}", flush=True)
     else:
         tally.passed += 1

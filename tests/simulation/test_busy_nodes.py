@@ -1,4 +1,4 @@
-"""Whole nodes tell each other that one of them is busy, and all read other copies."""
+"""Tests that nodes report being busy to each other, and that queries then read other copies."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ TABLE = "CREATE TABLE t (id INTEGER PRIMARY KEY) CLUSTERED INTO 3 SHARDS WITH (n
 
 
 async def _searched(node: Process) -> set[str]:
-    """The nodes that a search through this one reads."""
+    """Return the names of the nodes that a query through this node reads from."""
     compiled = await node._session.compile("SELECT max(id) FROM t", ())
     plan: Any = compiled.plan
     names = node.cluster.state.nodes
     return {names[source.node_id].name for phase in plan.phases for source in phase.shards}
 
 
-def test_a_busy_node_is_not_searched_while_others_have_its_copies() -> None:
+def test_a_busy_node_is_not_queried_while_other_nodes_have_its_shards() -> None:
     world = World(1)
     busy: list[str] = []
 
@@ -40,7 +40,7 @@ def test_a_busy_node_is_not_searched_while_others_have_its_copies() -> None:
     async def script(world: World) -> None:
         for name in world.names:
             world.start(name)
-        while not all(process.is_ready for process in world.living):  # noqa: ASYNC110 - nodes do not tell
+        while not all(process.is_ready for process in world.living):  # noqa: ASYNC110 - nodes do not signal it
             await trio.sleep(0.1)
         await world.living[0].sql(TABLE)
         with mock.patch.object(machine, "processor_seconds", seconds), mock.patch.object(limits, "NEAR_ROWS_MAX", -1):

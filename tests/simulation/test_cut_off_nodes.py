@@ -67,8 +67,8 @@ def test_no_statement_waits_for_silent_nodes(is_master: bool, delay_s: float) ->
 
     with mock.patch.object(limits, "TRANSPORT_SILENCE_S", math.inf):
         run_scenario(script)
-    # A change that was sent at the moment of the cut waits a little longer to learn its outcome, and so does
-    # a search that has to see it.
+    # A change that was sent at the moment of the cut waits a little longer to learn its outcome, and so does a query
+    # that has to see it.
     slow = [
         (text, seconds) for text, (seconds, _) in ended.items() if seconds > (5 if delay_s or text in KEY_READS else 8)
     ]

@@ -1,4 +1,4 @@
-"""The random histories of one shard, with replica ranges and with nodes that report the copies on their disks."""
+"""Runs random histories of one shard with replica ranges and with nodes that report the copies on their disks."""
 
 from __future__ import annotations
 

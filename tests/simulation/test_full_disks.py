@@ -1,4 +1,4 @@
-"""A shard copy that has no space for a refresh never answers a search without its rows."""
+"""Tests that a shard copy with no space for a refresh never answers a query with rows missing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Objects as logs have them: keys with any characters, values of changing types, and more keys than a table may have."""
+"""Tests objects as they occur in logs: keys with any characters, values of changing types, and more keys than a table
+may have.
+"""
 
 from __future__ import annotations
 
@@ -142,7 +144,9 @@ def test_a_double_key_is_null_where_it_would_round_a_kept_integer(tmp_path: Path
     run_local_script(script, tmp_path)
 
 
-def test_kept_keys_without_a_sub_column_are_counted_for_those_who_see_the_table(tmp_path: Path) -> None:
+def test_kept_keys_without_a_sub_column_are_counted_and_visible_only_with_privileges_on_the_table(
+    tmp_path: Path,
+) -> None:
     async def script(node: LocalNode) -> None:
         await node.sql(
             f'CREATE TABLE t (id INT PRIMARY KEY, v OBJECT AS (n INT)) WITH ({KEEP}, "mapping.total_fields.limit" = 5)'
@@ -180,7 +184,10 @@ def test_the_new_forms_are_refused_while_a_node_is_older(tmp_path: Path) -> None
     async def script(node: LocalNode) -> None:
         await node.sql("CREATE TABLE t (id INT, v OBJECT) WITH (column_policy = 'dynamic')")
         transport = node.cluster.transport
-        with mock.patch.object(transport, "messages", return_value=3), mock.patch.object(transport, "connected", bool):
+        with (
+            mock.patch.object(transport, "message_version", return_value=3),
+            mock.patch.object(transport, "is_connected", bool),
+        ):
             for column in ("v", "added"):
                 with pytest.raises(InvalidColumnName, match="older version"):
                     await node.sql(f'INSERT INTO t ({column}) VALUES ({{"a.b" = 1}})')

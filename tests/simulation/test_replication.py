@@ -1,4 +1,4 @@
-"""Nothing that anybody was told of is lost, whatever becomes of nodes, disks and messages; and every broken rule is found."""
+"""Tests that no acknowledged write is lost under node, disk and message faults, and that every mutant is detected."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from tests.simulation.replication_mutants import OF_NODES, OF_RULES, fate
 from tests.simulation.runs import REPLICATION_STEPS, explore_replication
 
 
-def test_no_acknowledged_write_is_lost_and_no_read_is_old() -> None:
+def test_no_acknowledged_write_is_lost_and_no_read_is_stale() -> None:
     tally = explore_replication(10_000)
     assert tally.failures == []
 
 
 @pytest.mark.parametrize("name", [*OF_NODES, *OF_RULES])
-def test_a_broken_rule_is_found(name: str) -> None:
+def test_a_mutant_is_detected(name: str) -> None:
     assert fate(name, REPLICATION_STEPS) is not None
 
 
 @pytest.mark.parametrize("seed", [92462, 544359, 783793])
-def test_a_restarted_node_takes_no_copy_before_the_master_knows_of_the_restart(seed: int) -> None:
-    """One history in 90,000 needs the rule: a copy is reported complete, lost with its disk, and begun again under its name."""
+def test_a_restarted_node_accepts_no_copy_before_the_master_knows_of_the_restart(seed: int) -> None:
+    """One history in 90,000 needs this rule: a copy is reported in sync, lost with its disk, and recreated under the
+    same id.
+    """
     assert explore(range(seed, seed + 1), REPLICATION_STEPS, "restart")[1] is not None
     assert explore(range(seed, seed + 1), REPLICATION_STEPS)[1] is None

@@ -1,4 +1,4 @@
-"""The proofs of coordination, in the size that fits a test run; ``make sim`` does a hundred times as much."""
+"""Runs the coordination simulations at a size that fits a test run. ``make sim`` does a hundred times as much."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_of_every_split_in_two_at_most_one_side_is_a_quorum(voters: int) -> None
 
 @pytest.mark.parametrize("voters", range(1, 10))
 def test_no_split_has_two_masters_that_commit(voters: int) -> None:
-    """Every size of split: both sides hold elections and publish; only the one with a quorum commits."""
+    """For every size of split, both sides hold elections and publish, and only a side with a quorum commits."""
     for size in range(voters + 1):
         explorer = KernelExplorer(0)
         explorer.begin(voters)
@@ -39,18 +39,18 @@ def test_no_split_has_two_masters_that_commit(voters: int) -> None:
         assert len(winners) == (1 if max(size, voters - size) >= voters // 2 + 1 else 0)
 
 
-def test_the_kernel_holds_for_three_million_steps() -> None:
+def test_the_coordination_state_stays_safe_for_three_million_steps() -> None:
     tally = explore_kernel(1_000)
     assert tally.failures == []
     assert tally.passed == 1_000
 
 
-def test_clusters_hold_under_every_fault_and_go_on_when_healed() -> None:
+def test_clusters_stay_safe_under_every_fault_and_make_progress_when_healed() -> None:
     tally = explore_cluster(80)
     assert tally.failures == []
 
 
-def test_the_driver_on_trio_holds_too() -> None:
+def test_the_driver_on_trio_keeps_the_invariants_too() -> None:
     tally = explore_trio(8)
     assert tally.failures == []
 
@@ -66,7 +66,7 @@ def test_seeds_replay_bit_for_bit_in_another_process_with_another_hash_seed() ->
     assert tally.failures == []
 
 
-def test_a_node_that_has_not_shown_the_last_state_gets_no_new_shards_and_gets_them_again_once_it_has() -> None:
+def test_a_lagging_node_gets_no_new_shards_until_it_has_caught_up() -> None:
     cluster = SimulatedCluster(seed=1, nodes=3, settings=CoordinationSettings()).formed()
     cluster.network.straggler_chance = 0.0
     leader = cluster.leaders[0]
@@ -98,8 +98,8 @@ def test_a_node_that_has_not_shown_the_last_state_gets_no_new_shards_and_gets_th
     assert silent in nodes_of_new_table("back")
 
 
-def test_a_master_that_steps_down_leaves_its_heir_the_time_to_win() -> None:
-    """Its own next election may be due within a millisecond, when it and all others have just voted for the heir."""
+def test_a_master_that_steps_down_gives_its_successor_time_to_win() -> None:
+    """Its own next election may be due within a millisecond, just after all nodes have voted for the successor."""
     for seed in range(100):
         cluster = SimulatedCluster(seed=seed, nodes=4, settings=CoordinationSettings()).formed()
         cluster.network.straggler_chance = 0.0

@@ -1,4 +1,6 @@
-"""A snapshot that reports SUCCESS has everything that was there when it began, under the names of that moment."""
+"""Tests that a snapshot that reports SUCCESS has everything that existed when it began, under the names
+of that moment.
+"""
 
 from __future__ import annotations
 
@@ -123,7 +125,7 @@ def test_the_next_master_knows_what_was_dropped_and_renamed() -> None:
 
 
 @pytest.mark.parametrize("tables", ["ALL", "TABLE p"])
-def test_a_snapshot_has_partitions_that_its_handler_node_has_not_heard_of(tables: str) -> None:
+def test_a_snapshot_has_partitions_that_its_handler_node_does_not_know_yet(tables: str) -> None:
     async def script(*nodes: Process) -> None:
         handler, master = sorted(nodes, key=lambda node: node.cluster.is_master)
         await create_tables(master, f"WITH (\"routing.allocation.require._name\" = '{master.name}')")
@@ -140,7 +142,7 @@ def test_a_snapshot_has_partitions_that_its_handler_node_has_not_heard_of(tables
     run_script(script, nodes=2)
 
 
-def test_a_primary_that_is_demoted_while_it_is_sent_does_not_end_its_node() -> None:
+def test_demoting_a_primary_during_its_upload_does_not_stop_its_node() -> None:
     refusals = [StaleRouting("the shard is not the primary any more")]
     hold = ShardMaintainer.hold
 

@@ -1,4 +1,4 @@
-"""Shard copies that are given up while they are being made leave no files on any node."""
+"""Tests that shard copies that are removed during their recovery leave no files on any node."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ _GIVING_UP = (
 
 
 @pytest.mark.parametrize("statement", _GIVING_UP)
-def test_replicas_that_are_given_up_while_they_are_made_leave_no_files(statement: str) -> None:
-    """Each round gives the replicas up a little later, so that the statement meets each step of their recovery."""
+def test_replicas_removed_during_recovery_leave_no_files(statement: str) -> None:
+    """Each round removes the replicas a little later, so that the statement hits each step of their recovery."""
 
     async def script(world: World) -> None:
         master = find_master(world)

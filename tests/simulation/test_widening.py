@@ -1,4 +1,6 @@
-"""A guessed integer becomes double precision when a fraction arrives, and the rows that are stored stay right."""
+"""Tests that an inferred integer type widens to double precision when a fraction arrives, and that stored rows stay
+correct.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +47,7 @@ async def change_columns(node: LocalNode, **fields: Any) -> None:
 
 def test_stored_and_cached_integers_are_read_as_doubles_before_and_after_a_merge(tmp_path: Path) -> None:
     async def check(node: LocalNode, count: int) -> None:
-        # repr tells 1.0 from 1.
+        # repr distinguishes 1.0 from 1.
         for key in (1, 2):
             assert repr(await fetch(node, f"SELECT {PLACES} FROM t WHERE id = {key}")) == repr([places(float(key))])
         expected = [places(value) for value in (1.0, 2.0, 2.5)][:count]
@@ -108,7 +110,7 @@ def test_a_large_integer_that_an_earlier_version_stored_prevents_widening(is_ref
 
 
 @pytest.mark.parametrize(("slower", "faster"), [(LARGE, 0.5), (0.5, LARGE)])
-def test_of_a_large_integer_and_a_fraction_the_one_that_reaches_the_master_second_is_refused(
+def test_a_large_integer_racing_with_a_fraction_is_decided_by_which_reaches_the_master_first(
     slower: float, faster: float, tmp_path: Path
 ) -> None:
     async def script(node: LocalNode) -> None:
@@ -145,7 +147,7 @@ def test_nothing_is_widened_while_an_older_node_is_in_the_cluster(tmp_path: Path
     async def script(node: LocalNode) -> None:
         await create_table(node)
         await node.sql(f"INSERT INTO t {ROW.format(1, 1)}")
-        with mock.patch.object(node.cluster.transport, "messages", return_value=3):
+        with mock.patch.object(node.cluster.transport, "message_version", return_value=3):
             with pytest.raises(ConversionError, match="nodes of an older version"):
                 await node.sql("INSERT INTO t (id, o) VALUES (2, {k = 0.5})")
             await node.sql(f"INSERT INTO t (id, n) VALUES (2, {LARGE})")
@@ -156,7 +158,7 @@ def test_nothing_is_widened_while_an_older_node_is_in_the_cluster(tmp_path: Path
     run_local_script(script, tmp_path)
 
 
-def test_statements_that_were_compiled_before_a_widening_cut_no_fraction(tmp_path: Path) -> None:
+def test_statements_compiled_before_a_widening_do_not_truncate_fractions(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await create_table(node)
         await node.sql(f"INSERT INTO t {ROW.format(1, 1)}")
@@ -226,7 +228,7 @@ def test_a_bulk_request_that_widens_what_it_searches_changes_each_row_once(tmp_p
     run_local_script(script, tmp_path)
 
 
-def test_a_mirror_takes_no_rows_of_a_widened_key_while_it_has_the_key_as_an_integer(tmp_path: Path) -> None:
+def test_a_mirror_rejects_rows_of_a_widened_key_until_it_has_the_new_type(tmp_path: Path) -> None:
     """Its segments would get a sub-column without the fractions."""
 
     async def script(node: LocalNode) -> None:

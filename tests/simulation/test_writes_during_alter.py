@@ -1,4 +1,4 @@
-"""A statement that reads rows and writes them back keeps what other clients do to the table's columns meanwhile."""
+"""Tests that a read-modify-write statement preserves concurrent changes to the table's columns."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_a_column_added_after_a_resize_survives_an_update_that_began_before_it(t
 
 
 @pytest.mark.parametrize("clauses", ["", "PARTITIONED BY (d)"])
-def test_a_handler_node_that_has_not_heard_of_a_column_keeps_its_value(clauses: str) -> None:
+def test_a_handler_node_that_does_not_know_a_column_yet_keeps_its_value(clauses: str) -> None:
     async def script(*nodes: Process) -> None:
         primary, handler = sorted(nodes, key=lambda node: not node.cluster.is_master)
         await create_table(primary, clauses, f", \"routing.allocation.require._name\" = '{primary.name}'")

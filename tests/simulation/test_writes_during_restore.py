@@ -30,7 +30,7 @@ async def make_snapshot(node: Process) -> None:
 
 @contextmanager
 def slow_second_partition(seconds: float, *, fails: bool) -> Iterator[None]:
-    """Make each attempt to restore partition 2 take so long."""
+    """Delay each attempt to restore partition 2 by this many seconds, and optionally make it fail."""
     receive = ShardFetcher._receive
 
     async def delayed(fetcher: ShardFetcher, *arguments: Any) -> None:

@@ -1,8 +1,8 @@
-"""The same core on trio: the product's own driver, with a transport, a disk and worker threads that are simulated.
+"""Runs the coordinator under the product's own trio driver, with a simulated transport and disk.
 
-What runs here is ``cratepy.cluster.driver`` itself, so states travel as differences, packets wait for their turn in its
-queue and timers are trio's. Time is trio's mock clock, which jumps when everybody waits; the order of tasks is drawn from
-the seed (trio's own deterministic scheduling, which its tests use, too). The checker is the same as on the bare loop.
+Because this is ``cratepy.cluster.driver`` itself, states travel as diffs, packets wait in its queue and the timers are
+trio's. Time is trio's mock clock, which jumps ahead when all tasks wait. The order of tasks is drawn from the seed,
+using the deterministic scheduling of trio's own tests. The checker is the same as in the plain simulation.
 """
 
 from __future__ import annotations
@@ -47,14 +47,14 @@ _SETTLE_S = 45.0
 
 
 class _Disk:
-    """A state log in memory. What is written survives the process."""
+    """An in-memory state log that survives its process."""
 
     def __init__(self) -> None:
         self.term, self.state = 0, ClusterState()
 
 
 class _Saver:
-    """The disk of one process: writes after a simulated delay instead of on a thread, and as the state log does it."""
+    """Stands in for `StateSaver`. It writes after a simulated delay instead of on a thread, and checks each diff."""
 
     def __init__(self, disk: _Disk, chance: Random) -> None:
         self._disk = disk
@@ -123,14 +123,14 @@ class _Transport:
         return None
 
     def retry_now(self) -> None:
-        """Connections are there or not; nothing is tried again."""
+        """Do nothing: simulated connections need no retries."""
 
     def notify(self, target: str, action: str, packet: Any) -> bool:
         return self._cluster.send(self.node_id, target, action, packet)
 
 
 class _ObservedDriver(Driver):
-    """The driver, with each effect told to the checker just before it is performed."""
+    """A driver that reports each effect to the checker just before performing it."""
 
     observe: Callable[[Effect], None]
 
@@ -140,7 +140,7 @@ class _ObservedDriver(Driver):
 
 
 class TrioCluster:
-    """Nodes as tasks. Everything is drawn from the seed's streams."""
+    """A cluster whose nodes are trio tasks. All randomness comes from the seed."""
 
     def __init__(self, seed: int, nodes: int) -> None:
         self.chance = Chance(seed)
@@ -252,7 +252,7 @@ class TrioCluster:
                     checker.on_commit((message.term, message.version))
             case Persist(term, state):
                 if state.master_id == node_id and at(state) not in checker.states:
-                    # A state whose only node is its master is sent to nobody.
+                    # A state whose only node is its master is not sent anywhere.
                     checker.on_publish(node_id, state, at(self.disks[node_id].state))
                 checker.tell(now, node_id, f"writes term {term}, state {at(state)}")
             case Apply(state):
@@ -347,7 +347,7 @@ class TrioCluster:
 
 @contextmanager
 def _deterministic(chance: Chance) -> Iterator[None]:
-    """Task order from the seed."""
+    """Make trio's task order depend only on the seed."""
     from trio._core import _run
 
     before = _run._ALLOW_DETERMINISTIC_SCHEDULING
@@ -360,7 +360,7 @@ def _deterministic(chance: Chance) -> Iterator[None]:
 
 
 def explore_on_trio(seed: int, *, seconds: float, nodes: int = 3) -> History:
-    """Run a seed. Raises Violation (or an ExceptionGroup with one)."""
+    """Run the history of a seed and return its statistics. Raise Violation, possibly in an ExceptionGroup."""
     cluster = TrioCluster(seed, nodes)
     clock = trio.testing.MockClock(autojump_threshold=0)
     with _deterministic(cluster.chance):

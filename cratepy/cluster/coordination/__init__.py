@@ -1,5 +1,6 @@
-"""Coordination: who is master, and which state is committed. Sans-io: events in, effects out, nothing else.
+"""Elects the master and commits cluster states. The code is sans-I/O: it takes events and returns effects.
 
-``kernel`` keeps it safe (six handlers), ``coordinator`` and ``leadership`` keep it going (elections, joins, checks,
-publications). The host persists, sends and applies what they say, in order; see ``coordinator``.
+Start with `coordinator.py`, which handles elections, joins and leader checks; `leadership.py` adds what only the master
+does. Together they provide liveness. `coordination_state.py` provides safety with six guarded handlers. The driver
+persists, sends and applies the effects in order.
 """

@@ -1,13 +1,16 @@
-"""The coordinator: modes, elections, joins and checks around the safety kernel.
+"""Implements elections, joins and failure detection around `CoordinationState`, which enforces safety.
 
-``step(event, now)`` gives effects in the order they must be performed. The host's one rule: a :class:`Persist` is durable
-before any effect after it is performed and before the next event is fed. Nothing here reads a clock, draws a number of
-its own or touches a socket; the same events give the same effects.
+``step(event, now)`` returns effects in the order in which they must be performed. The driver has one rule: a
+:class:`Persist` must be durable before any later effect is performed and before the next event is fed. Nothing here
+reads a clock, uses its own source of randomness or touches a socket, so the same events produce the same effects.
 
-Three modes. A candidate has no master: it asks everybody it is connected to (pre-vote), joins a master if somebody knows
-one, and else holds an election when a majority would vote for it. A follower checks its master; the master
-(:mod:`cratepy.cluster.coordination.leadership`) checks its followers. A broken connection counts as a failed check at
-once. Source: CrateDB's ``Coordinator``, ``PreVoteCollector``, ``JoinHelper``, ``LeaderChecker``, ``FollowersChecker``.
+A node is in one of three modes. A candidate has no master. It sends a pre-vote request to all connected nodes, joins a
+master if any of them knows one, and otherwise starts an election once a majority would vote for it. A follower checks
+its master, and the master (:mod:`cratepy.cluster.coordination.leadership`) checks its followers. A broken connection
+counts as an immediate failure of these checks.
+
+This follows CrateDB's ``Coordinator``, ``PreVoteCollector``, ``JoinHelper``, ``LeaderChecker`` and
+``FollowersChecker``.
 """
 
 from __future__ import annotations
@@ -59,7 +62,10 @@ from cratepy.model.state import ClusterState, NodeInfo
 
 
 class Coordinator:
-    """The coordination of one node, from the durable ``term`` and ``accepted`` it had when it stopped."""
+    """The election and publication state machine of one node.
+
+    It starts from the persisted ``term`` and ``accepted`` state.
+    """
 
     def __init__(
         self,
@@ -85,41 +91,44 @@ class Coordinator:
         self._attempt = 0
         self._round = 0
         self._pre_votes: set[str] | None = None
-        #: To whom the last vote went.
+        #: The last vote cast, with the id of the node that received it.
         self._vote: tuple[str, Vote] | None = None
-        #: The last term in which another node asked for votes, too, and the next attempt was brought forward.
+        #: The last term in which a rival candidate caused the next election attempt to be brought forward.
         self._split_term = 0
-        #: Who voted for this node in its term.
+        #: The nodes that voted for this node in the current term.
         self._voters: dict[str, NodeInfo] = {}
-        #: The master this node gave up: not a member of the next state, unless it votes.
+        #: The master that this node gave up on. It is left out of the next state unless it votes.
         self._lost_leader: str | None = None
         self._check_failures = 0
-        #: Why the master did not take this node.
+        #: The master's last reason for refusing this node's join.
         self._refusal = ""
-        #: Why this node takes no part in elections; None while it is well.
+        #: The health problem that keeps this node out of elections; None while it is healthy.
         self._problem: str | None = None
-        #: Set while this master is asked to step down: the heir, or None for the best.
+        #: The pending request to step down, if this master has one.
         self._step_down: StepDown | None = None
 
-    # --- the front door ----------------------------------------------------------------------------------------------
+    # --- public interface ---------------------------------------------------------------------------------------------
 
     @property
     def pending_changes(self) -> int:
-        """What waits in the master's queue."""
+        """The number of tasks in the master's queue; 0 if this node is not master."""
         return 0 if self._leadership is None else self._leadership.pending
 
     def start(self) -> list[Effect]:
-        """The first effects, before any event."""
+        """Become a candidate and return the initial effects. Call this before the first event."""
         self._become_candidate("start")
         return self._outbox.take()
 
     def step(self, event: Event, now: float) -> list[Effect]:
-        """What to do about an event. ``now`` is in seconds; only timers depend on it, through their delays."""
+        """Process an event and return the effects to perform, in order.
+
+        ``now`` is in seconds, and affects nothing but timers.
+        """
         assert now >= 0
         try:
             self._handle(event)
         except Rejected:
-            pass  # Late or repeated news: the guard that refused it is the answer.
+            pass  # A late or duplicate message failed a guard and is ignored.
         self._settle()
         self.kernel.check()
         return self._outbox.take()
@@ -169,7 +178,7 @@ class Coordinator:
             case JoinRequest():
                 self._on_join_request(source, message)
             case JoinRefused(reason):
-                if reason != self._refusal:  # it asks again and again
+                if reason != self._refusal:  # the join is retried, so log each reason once
                     self._outbox.add(Report(f"the master refuses this node: {reason}"))
                 self._refusal = reason
             case Publish(state):
@@ -198,7 +207,7 @@ class Coordinator:
             case Leave() if self._leadership is not None:
                 self._leadership.remove(source, "stopped")
             case Published() | Applied() | Leave():
-                pass  # For the master this node has been.
+                pass  # Addressed to this node while it was still master.
             case _:
                 assert_never(message)
 
@@ -226,14 +235,16 @@ class Coordinator:
             self._on_leader_check_failed()
 
     def _settle(self) -> None:
-        """A master goes on with what waits, until it must wait itself."""
+        """As master, carry out pending work (publishing, re-election, stepping down) until it has to wait or nothing is
+        left.
+        """
         while (leadership := self._leadership) is not None:
             if leadership.has_failed:
                 self._become_candidate("publication failed")
             elif leadership.publication is not None:
                 return
             elif self._max_term > self.kernel.term:
-                # Somebody is in a later term; only an election there brings its vote back.
+                # Some node is in a later term, and only an election in a newer term regains its vote.
                 self._start_election()
             elif self._step_down is not None:
                 self._abdicate(leadership, self._step_down.heir)
@@ -244,9 +255,10 @@ class Coordinator:
 
     @property
     def _is_voted_out(self) -> bool:
-        """The voting configuration without this node is committed; until then it takes this node to commit it.
+        """True if this master has committed, in its own term, a voting configuration that excludes it.
 
-        A master that was made one without having a vote gets one by its first state.
+        Until that commit it has to stay master to complete it. A master that took over without being a voter becomes
+        one with its first state.
         """
         now = self.kernel.accepted.coordination
         is_settled = now.term == self.kernel.term and now.committed_config == now.accepted_config
@@ -299,14 +311,18 @@ class Coordinator:
         self._lost_leader = None
 
     def _enter(self, mode: Mode) -> None:
-        assert mode is self.mode or is_allowed(self.mode, mode), f"no way from {self.mode} to {mode}"
+        assert mode is self.mode or is_allowed(self.mode, mode), f"invalid mode transition from {self.mode} to {mode}"
         self.mode = mode
 
     def _see_term(self, term: int) -> None:
+        """Record the highest term that any node has mentioned."""
         self._max_term = max(self._max_term, term)
 
     def _ensure_term_at_least(self, source: str, term: int) -> Vote | None:
-        """Move to a newer term and vote there for whoever showed it."""
+        """If ``term`` is newer than the current term, move to it and return a vote for ``source``.
+
+        Otherwise return None.
+        """
         self._see_term(term)
         if term <= self.kernel.term:
             return None
@@ -337,7 +353,7 @@ class Coordinator:
         self._outbox.set_timer("election", delay_s)
 
     def _on_election_due(self) -> None:
-        """Ask everybody: who is master, and would you vote for me?"""
+        """Start a pre-vote round: ask all connected nodes whether they know a master or would vote for this node."""
         assert self.mode is Mode.CANDIDATE
         self._round += 1
         self._pre_votes = set()
@@ -367,7 +383,10 @@ class Coordinator:
                 self._count_pre_vote(source)
 
     def _ask_to_join(self, leader_id: str) -> None:
-        """Somebody knows a master: join it, do not disturb it."""
+        """Ask to join the master that another node reported, instead of starting an election.
+
+        Do nothing if this node is unhealthy.
+        """
         if self._problem is not None:
             return
         coordination = self.kernel.accepted.coordination
@@ -398,13 +417,14 @@ class Coordinator:
         self._on_join(self.me.id, vote, self.me)
 
     def _abdicate(self, leadership: Leadership, heir: str | None) -> None:
-        """Have everybody vote for another node in a new term; without one just stop being master.
+        """Step down by asking all nodes to vote for a successor in a new term, or simply become a candidate if there is
+        none.
 
-        An ``heir`` that was asked for is the only one: if it cannot take over now, this node stays master.
+        If ``successor`` is given and cannot take over now, this node stays master.
         """
         self._step_down = None
         if heir is not None and not self._can_take_over(heir):
-            self._outbox.add(Report(f"does not step down: node {heir} cannot take over"))
+            self._outbox.add(Report(f"the master does not step down: node {heir} cannot take over"))
             return
         chosen = heir or leadership.heir()
         if chosen is None or chosen not in self._connected:
@@ -424,7 +444,7 @@ class Coordinator:
         return node is not None and node.is_master_eligible and node_id in self._connected
 
     def _leave_it_to_the_heir(self) -> None:
-        """Who has voted for an heir gives it the time of an election to win before it tries itself."""
+        """Postpone this node's own candidacy by one election's duration, so that the successor it voted for can win."""
         self._attempt = max(self._attempt, 1)
         self._schedule_election()
 
@@ -438,15 +458,18 @@ class Coordinator:
             self._on_join(self.me.id, vote, self.me)
         else:
             self._outbox.send(candidate, Join(vote, self.me))
-            self._pre_votes = None  # It would only take the vote away again.
+            self._pre_votes = None  # Its own election would only take the vote away again.
             if message.heir is not None:
                 self._leave_it_to_the_heir()
             else:
                 self._try_again_soon()
 
     def _on_rival(self, candidate: str, term: int) -> None:
-        """Two candidates of one term have voted for themselves: it may have no winner, so the next attempt need not wait
-        for the end of this one."""
+        """Bring the next election forward, once per term, if another candidate runs in the term in which this node
+        voted for itself.
+
+        The vote may be split, so there is no point in waiting for this attempt to time out.
+        """
         is_rival = self.mode is Mode.CANDIDATE and term == self.kernel.term and candidate != self.me.id
         if not is_rival or self._vote is None or self._vote[0] != self.me.id or self._split_term == term:
             return
@@ -454,10 +477,13 @@ class Coordinator:
         self._try_again_soon()
 
     def _try_again_soon(self) -> None:
-        """A term has other candidates, or a better one: it may have no winner, but one there is is heard of within a round trip or two."""
+        """Schedule the next election after a short random delay, because the current term may have no winner.
+
+        If it does have one, this node learns of it within a round trip or two.
+        """
         settings = self._settings
         longest = settings.election_initial_timeout_s + self._attempt * settings.election_back_off_s
-        # The more nodes wait, the longer, or some begin within every round trip and none ever wins.
+        # The delay grows with the cluster. Otherwise some node would start in every round trip and none would win.
         longest = min(longest, settings.election_duration_s) * max(1.0, len(self._connected) / 2)
         self._outbox.set_timer("election", settings.election_initial_timeout_s / 2 + self._random() * longest)
 
@@ -465,7 +491,11 @@ class Coordinator:
         if problem == self._problem:
             return
         self._problem = problem
-        self._outbox.add(Report("well again" if problem is None else f"takes no part in elections: {problem}"))
+        self._outbox.add(
+            Report(
+                "this node is healthy again" if problem is None else f"this node takes no part in elections: {problem}"
+            )
+        )
         if problem is not None and self._leadership is not None:
             self._step_down = StepDown()
 
@@ -512,10 +542,14 @@ class Coordinator:
         self._outbox.send(source, Published(term, version, join))
 
     def _count_late_vote(self, answer: Published, source: str) -> None:
-        """A vote that came with an acceptance; one that is missing went elsewhere, and needs another election to come."""
+        """Count the vote attached to a follower's acceptance of a publication.
+
+        If a master-eligible follower has not voted for this node, its vote went elsewhere, and a new election is
+        triggered to gain it.
+        """
         if answer.join is not None and answer.join.vote.term == self.kernel.term:
             if self._leadership is not None and self.kernel.accepted.nodes.get(source) != answer.join.node:
-                # It has started anew since it was a member: its shards are not open any more.
+                # The node has restarted since it joined, so its shards are no longer open.
                 self._leadership.enqueue(NodeJoin(answer.join.node))
             try:
                 self.kernel.join(source, answer.join.vote)
@@ -562,8 +596,8 @@ class Coordinator:
         self._ensure_term_at_least(source, term)
         is_ok = term == self.kernel.term and self._problem is None
         if is_ok and self.mode is not Mode.FOLLOWER:
-            # In this term only one node can be master, and it says it is; but a node that has accepted a state of this
-            # term and is candidate again has left, and must join.
+            # Only one node can be master in this term, and the sender claims to be. But a candidate that has already
+            # accepted a state of this term has left the cluster and must rejoin.
             if self.mode is Mode.CANDIDATE and self.kernel.accepted_at[0] < self.kernel.term:
                 self._become_follower(source)
             else:

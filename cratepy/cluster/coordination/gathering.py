@@ -1,7 +1,7 @@
-"""Whether a publication is worth some milliseconds of waiting: the shards of a new table start on several nodes at about the same time.
+"""Decides whether to delay a publication by a few milliseconds, so that shard-started reports can be batched.
 
-In: the commands that wait, and the tables. Out: yes, if all of them tell of started shards and other shards of their tables
-will be told of soon. A module of its own because it is the only part of leadership that looks at what commands say.
+The shards of a new table start on several nodes at about the same time. This is a separate module because it is the
+only part of leadership that inspects the contents of commands.
 """
 
 from __future__ import annotations
@@ -13,7 +13,11 @@ from cratepy.model.state import TableState
 
 
 def is_worth_gathering(commands: Iterable[Command | None], tables: Mapping[str, TableState]) -> bool:
-    """None stands for a task that is no command; like any command but ``ShardsStarted``, it does not wait."""
+    """Return True if all queued commands are ``ShardsStarted`` and other primaries of their tables are still
+    initializing.
+
+    None in ``commands`` stands for a task that is not a command. Like any other kind of command, it is never delayed.
+    """
     told: dict[str, set[int]] = {}
     for command in commands:
         if not isinstance(command, ShardsStarted):

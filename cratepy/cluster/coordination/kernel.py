@@ -1,12 +1,12 @@
-"""The safety kernel: the only code that may touch terms, votes and the accepted state.
+"""Enforces the safety of the consensus protocol. No other code may change terms, votes or the accepted state.
 
-Six handlers, each with a guard; a guard that fails raises :class:`Rejected` and changes nothing. Nothing outside can
-break the promise that there is at most one publisher per term and that committed states form one line, whatever is lost,
-delayed, repeated or restarted, as long as ``term`` and ``accepted`` are durable before anything said after a change of
-them is heard. Source: the coordination model of Elasticsearch 7 and CrateDB (``CoordinationState``, and its TLA+ module).
+There are six handlers, each with a guard. A failed guard raises :class:`Rejected` and changes nothing. They guarantee
+at most one publisher per term and a linear history of committed states, whatever is lost, delayed, duplicated or
+restarted. The only requirement is that a change of ``term`` or ``accepted`` is durable before any later message is
+sent. This is the coordination model of Elasticsearch 7 and CrateDB (``CoordinationState`` and its TLA+ module).
 
-``term`` and ``accepted`` survive a restart; all other fields begin empty, which is why a restarted node counts no votes
-before it has started a join of its own (``has_started_join``).
+Only ``term`` and ``accepted`` survive a restart. A restarted node therefore counts no votes until it has started a join
+of its own (``has_started_join``).
 """
 
 from __future__ import annotations
@@ -21,11 +21,16 @@ replace = msgspec.structs.replace
 
 
 class Rejected(Exception):
-    """A message whose guard failed: late, repeated, or from a term that is over. Expected at any time."""
+    """Raised when a message fails its guard because it is late, a duplicate or from an old term.
+
+    This is normal at any time.
+    """
 
 
 class Vote(msgspec.Struct, frozen=True):
-    """A promise to take part in no earlier term, and how new the voter's accepted state is."""
+    """A vote in ``term``: a promise to take part in no earlier term, with the term and version of the voter's accepted
+    state.
+    """
 
     term: int
     last_term: int
@@ -33,13 +38,16 @@ class Vote(msgspec.Struct, frozen=True):
 
 
 def is_quorum(votes: Collection[str], config: Iterable[str]) -> bool:
-    """Whether more than half of a configuration is among the votes; never of an empty configuration."""
+    """Return True if the votes include more than half of the voting configuration.
+
+    An empty configuration has no quorum.
+    """
     members = list(config)
     return 2 * sum(1 for member in members if member in votes) > len(members)
 
 
 class CoordinationState:
-    """Terms, votes and the accepted state of one node."""
+    """The terms, votes and accepted cluster state of one node, with the guarded operations that change them."""
 
     def __init__(self, *, term: int, accepted: ClusterState) -> None:
         self.term = term
@@ -53,20 +61,26 @@ class CoordinationState:
 
     @property
     def accepted_at(self) -> tuple[int, int]:
-        """Term and version of the accepted state: of two states the one with the higher pair is newer."""
+        """The (term, version) of the accepted state. Of two states, the one with the higher pair is newer."""
         return self.accepted.coordination.term, self.accepted.version
 
     def is_election_quorum(self, votes: Collection[str]) -> bool:
-        """Both configurations must agree while one is being replaced by the other."""
+        """Return True if the votes are a majority of both the committed and the accepted voting configuration.
+
+        The two differ while a reconfiguration is in progress.
+        """
         coordination = self.accepted.coordination
         return is_quorum(votes, coordination.committed_config) and is_quorum(votes, coordination.accepted_config)
 
     def is_publish_quorum(self, votes: Collection[str]) -> bool:
+        """Return True if the votes are a majority of both the committed and the newly published voting
+        configuration.
+        """
         committed = self.accepted.coordination.committed_config
         return is_quorum(votes, committed) and is_quorum(votes, self.published_config)
 
     def set_initial(self, config: tuple[str, ...]) -> None:
-        """Bootstrap: the first configuration, only where there has never been one."""
+        """Set the first voting configuration when bootstrapping. Raise Rejected if there has ever been one."""
         coordination = self.accepted.coordination
         if coordination.accepted_config or coordination.committed_config or self.accepted.version or not config:
             raise Rejected
@@ -75,7 +89,7 @@ class CoordinationState:
         self.published_config = config
 
     def start_join(self, term: int) -> Vote:
-        """Leave the current term for a newer one; the vote is given to whoever asked, and to nobody else in that term."""
+        """Move to a newer term and return this node's only vote in it. Raise Rejected if the term is not newer."""
         if term <= self.term:
             raise Rejected
         self.term = term
@@ -85,11 +99,14 @@ class CoordinationState:
         return Vote(term, *self.accepted_at)
 
     def join(self, source: str, vote: Vote) -> bool:
-        """Count a vote for this node; True when it wins the election with it."""
+        """Count a vote for this node, and return True if it is the vote that wins the election.
+
+        Raise Rejected if it is invalid.
+        """
         if vote.term != self.term or not self.has_started_join:
             raise Rejected
         if (vote.last_term, vote.last_version) > self.accepted_at:
-            # The voter has accepted a newer state, which may be committed: it must not be lost.
+            # The voter has accepted a newer state, which may be committed and must not be lost.
             raise Rejected
         if not self.accepted.coordination.accepted_config:
             raise Rejected
@@ -101,14 +118,17 @@ class CoordinationState:
         return self.has_won and not had_won
 
     def client_value(self, state: ClusterState) -> None:
-        """Begin to publish a state this node computed from its accepted one."""
+        """Begin to publish a state that this node, as election winner, derived from its accepted state.
+
+        Raise Rejected if it may not.
+        """
         now, new = self.accepted.coordination, state.coordination
         if not self.has_won or self.published_version != self.accepted.version:
             raise Rejected
         if new.term != self.term or state.version <= self.published_version:
             raise Rejected
         if new.accepted_config != now.accepted_config and now.committed_config != now.accepted_config:
-            # One change of the voting configuration at a time.
+            # Only one change of the voting configuration may be in progress.
             raise Rejected
         if not is_quorum(self.join_votes, new.accepted_config):
             raise Rejected
@@ -117,7 +137,10 @@ class CoordinationState:
         self.publish_votes = set()
 
     def publish_request(self, state: ClusterState) -> None:
-        """Accept a state from the master of the current term; durable before it is answered."""
+        """Accept a state published by the master of the current term, or raise Rejected.
+
+        The caller must persist it before replying.
+        """
         now, new = self.accepted.coordination, state.coordination
         if new.term != self.term or (new.term == now.term and state.version <= self.accepted.version):
             raise Rejected
@@ -126,14 +149,14 @@ class CoordinationState:
         self.accepted = state
 
     def publish_response(self, source: str, *, term: int, version: int) -> bool:
-        """A node has accepted what this one publishes; True once enough have, which commits it."""
+        """Record that a node accepted the current publication, and return True once a quorum has, which commits it."""
         if not self.has_won or term != self.term or version != self.published_version:
             raise Rejected
         self.publish_votes.add(source)
         return self.is_publish_quorum(self.publish_votes)
 
     def commit(self, *, term: int, version: int) -> bool:
-        """The accepted state is committed; True if that changed it, so that it must be persisted again."""
+        """Mark the accepted state as committed. Return True if that changed it, so that it must be persisted again."""
         now = self.accepted.coordination
         if term != self.term or (term, version) != self.accepted_at:
             raise Rejected
@@ -144,7 +167,7 @@ class CoordinationState:
         return True
 
     def check(self) -> None:
-        """What only a bug can break; cheap enough for every step."""
+        """Assert the internal invariants. This is cheap enough to run after every step."""
         assert self.accepted.coordination.term <= self.term
         assert not self.has_won or self.has_started_join
         assert not self.has_won or self.is_election_quorum(self.join_votes)
@@ -163,11 +186,11 @@ def reconfigured(
     retired: Collection[str] = (),
     may_shrink: bool = True,
 ) -> tuple[str, ...]:
-    """The voting configuration these live, voting nodes should have: odd, never below three once there were three.
+    """Return the voting configuration for these live nodes: of odd size, and never below three once it has had three.
 
-    The master first, then live nodes, then those already in it, then by id; kept as it is if the live ones would have no
-    quorum in the new one. ``retired`` nodes leave it. Unless it ``may_shrink``, it keeps its size when nodes go (CrateDB:
-    Reconfigurator, ``cluster.auto_shrink_voting_configuration``).
+    It prefers the master, then live nodes, then current members, then lower ids, and excludes ``retired`` nodes.
+    ``current`` is returned if the live nodes would have no quorum in the new configuration. Unless ``may_shrink`` is
+    set, it keeps its size when nodes leave (CrateDB: Reconfigurator, ``cluster.auto_shrink_voting_configuration``).
     """
     alive = set(live) - set(retired)
     kept = [node_id for node_id in current if node_id not in retired]

@@ -1,17 +1,18 @@
-"""What only a master does: compute states, publish them in two phases, check its followers.
+"""Does the master's work: computes cluster states, publishes them in two phases and checks the followers.
 
-Made when a node wins an election, thrown away when it stops being master. One publication is in flight at a time; what
-comes meanwhile waits and becomes one state together::
+A `Leadership` is created when a node wins an election and discarded when it stops being master. One publication is in
+flight at a time, and the tasks that arrive meanwhile are batched into the next state::
 
-    queue ──► next state ──► Publish to all ──► quorum accepted ──► Commit to all ──► all applied, or grace over ──► answer
-                 ▲                                   │ no quorum possible, or time over: has_failed                  │
-                 └───────────────────────────────────┴───────────────────────────────────────────────────────────────┘
+    queue ─► next state ─► Publish to all ─► quorum accepted ─► Commit to all ─► all applied or grace over ─► reply
+                 ▲                                │ no quorum possible, or timeout: has_failed                  │
+                 └────────────────────────────────┴─────────────────────────────────────────────────────────────┘
 
-A publication of nothing but started shards waits some milliseconds for word of the others of their tables, so that the
-shards of a new table, which start on several nodes at about the same time, are one publication.
+A publication that contains only started shards waits a few milliseconds for the other shards of their tables. The
+shards of a new table start on several nodes at about the same time, and so need only one publication.
 
-A command is answered when the nodes that can be reached have applied its state, so that whoever asks any node next finds
-it there. A node that does not apply in time is waited for by no later publication, and removed after the lag time-out.
+A command is acknowledged once all reachable nodes have applied its state, so that a client finds the change on
+whichever node it uses next. A node that does not apply a state in time is not waited for by later publications, and is
+removed after the lag timeout.
 """
 
 from __future__ import annotations
@@ -56,9 +57,12 @@ replace = msgspec.structs.replace
 
 @dataclass(frozen=True, slots=True)
 class BecomeLeader:
-    """The first state of a term: proves the majority, whatever it contains."""
+    """The task that publishes the first state of a term.
 
-    #: Nodes of the old state that have not voted but are there.
+    It is published even if nothing changed, to prove the majority.
+    """
+
+    #: The connected nodes. Members of the old state that are among them stay, even if they have not voted.
     reachable: frozenset[str]
     voters: tuple[NodeInfo, ...]
 
@@ -85,7 +89,7 @@ Task: TypeAlias = BecomeLeader | NodeJoin | NodeLeave | CommandTask
 
 @dataclass(slots=True)
 class Publication:
-    """One state on its way to all nodes."""
+    """A cluster state that is being published, with the progress of each node."""
 
     state: ClusterState
     answers: list[tuple[int, CrateError | None]]
@@ -100,7 +104,7 @@ class Publication:
 
 
 class Leadership:
-    """One term as master."""
+    """The state and duties of a master during one term."""
 
     def __init__(
         self,
@@ -120,18 +124,18 @@ class Leadership:
         self._count_vote = count_vote
         self._queue: deque[Task] = deque()
         self._may_reconfigure = False
-        #: How many tasks wait for more to come, and whether they have waited long enough.
+        #: The number of tasks being held back for batching, and whether the batching delay has passed.
         self._gathering = 0
         self._has_gathered = False
         self._done = DoneChanges()
         self._failures: dict[str, int] = {}
         self._applied: dict[str, int] = {}
         self._lagging: dict[str, int] = {}
-        #: Nodes that will be taken out of the cluster: what they hear must not renew their leases (:mod:`cratepy.cluster.lease`).
+        #: Nodes that are about to be removed. No message to them may renew their leases (:mod:`cratepy.cluster.lease`).
         self._leaving: set[str] = set()
         self._committed: tuple[int, int] | None = None
         self.publication: Publication | None = None
-        #: Set when this node cannot be master any longer; the coordinator then steps down.
+        #: Set when this node can no longer be master. The coordinator then steps down.
         self.has_failed = False
 
     # --- the queue ---------------------------------------------------------------------------------------------------
@@ -141,15 +145,15 @@ class Leadership:
         return len(self._queue)
 
     def keeps(self, node_id: str) -> bool:
-        """Whether the node is a member, and stays one as far as is known."""
+        """Return True if the node is a cluster member and is not about to be removed."""
         return node_id in self._kernel.accepted.nodes and node_id not in self._leaving
 
     def enqueue(self, task: Task) -> None:
-        """Take a task into the next state."""
+        """Queue a task for the next cluster state."""
         self._queue.append(task)
 
     def submit(self, ticket: int, change: Change) -> None:
-        """Queue a change, unless too many wait."""
+        """Queue a change, or reject it with TooManyRequests if the queue is full."""
         if len(self._queue) >= limits.MASTER_QUEUE_MAX:
             error = TooManyRequests(f"the master has {len(self._queue)} cluster state changes waiting")
             self._outbox.add(Answered(ticket, self._kernel.accepted.version, error))
@@ -157,7 +161,11 @@ class Leadership:
         self._queue.append(CommandTask(ticket, change))
 
     def pump(self) -> bool:
-        """Begin the next publication if there is one to make and none in flight; whether it did."""
+        """Process a batch of queued tasks and publish the resulting state, unless a publication is in flight or is
+        being delayed.
+
+        Return True if a publication was started, or if the batch changed nothing and more tasks are queued.
+        """
         if self.publication is not None or not (self._queue or self._may_reconfigure):
             return False
         if self._must_gather():
@@ -176,6 +184,9 @@ class Leadership:
         return True
 
     def _must_gather(self) -> bool:
+        """Return True if the next publication should wait for more shard-started reports, and start the batching timer
+        if so.
+        """
         if self._has_gathered or not self._queue:
             return False
         is_waiting = self._outbox.is_pending("gather")
@@ -190,13 +201,17 @@ class Leadership:
         return True
 
     def on_gathered(self) -> None:
-        """Started shards have waited for others long enough."""
+        """End the wait for more shard-started reports when the batching timer fires."""
         self._has_gathered = True
 
     def _next_state(
         self, base: ClusterState, tasks: Iterable[Task]
     ) -> tuple[ClusterState, list[tuple[int, CrateError | None]], bool]:
-        """The state after the tasks (version and term still those of ``base``), answers, and whether to publish anyway."""
+        """Apply the tasks to ``base``. Return the new state, each command's outcome, and True if it must be published
+        even if unchanged.
+
+        The new state still has the version and term of ``base``.
+        """
         nodes, commands, is_forced, has_restarted = dict(base.nodes), [], False, False
         for task in tasks:
             match task:
@@ -212,7 +227,7 @@ class Leadership:
                         continue
                     nodes[node.id] = node
                     self._leaving.discard(node.id)
-                    # It is in no one's following yet if it has not applied what all others have.
+                    # A node that has not applied the latest state needs a publication to become a follower.
                     is_forced |= self._applied.get(node.id) != base.version
                 case NodeLeave(node_id):
                     nodes.pop(node_id, None)
@@ -243,7 +258,7 @@ class Leadership:
         return state, answers, is_forced
 
     def _silent(self) -> frozenset[str]:
-        """Followers that have not shown the last state in time or do not answer their checks: they may be gone."""
+        """Return the followers that may be gone, because they lag behind in applying states or have failed a check."""
         return frozenset(self._lagging.keys() | {node_id for node_id, count in self._failures.items() if count})
 
     def _may_shrink(self, state: ClusterState) -> bool:
@@ -262,7 +277,10 @@ class Leadership:
         )
 
     def heir(self) -> str | None:
-        """Who should be master next: a voter that has applied the newest state, else the one closest to it."""
+        """Return the best node to be the next master: the voter that has applied the newest state.
+
+        Return None if there is none.
+        """
         coordination = self._kernel.accepted.coordination
         voters = [n for n in coordination.accepted_config if n in self._failures and n not in coordination.retired]
         return min(voters, key=lambda n: (-self._applied.get(n, 0), n), default=None)
@@ -303,6 +321,7 @@ class Leadership:
         self._on_accepted(self._me.id, publication)
 
     def _forget(self, node_id: str) -> None:
+        """Stop checking a node that is no longer a member, and cancel its timers."""
         del self._failures[node_id]
         self._applied.pop(node_id, None)
         self._lagging.pop(node_id, None)
@@ -310,13 +329,13 @@ class Leadership:
             self._outbox.cancel_timer(f"{name}:{node_id}")
 
     def on_published(self, source: str, answer: Published) -> None:
-        """A follower has accepted."""
+        """Handle a follower's acceptance of a published state."""
         publication = self.publication
         if publication is not None and publication.at == (answer.term, answer.version):
             self._count_vote(answer, source)
             self._on_accepted(source, publication)
         elif self._committed == (answer.term, answer.version) and source not in self._leaving:
-            # Slower than the grace: nobody waits for it, but it must learn that its state is committed.
+            # The follower missed the grace period. Nothing waits for it, but it must learn that its state is committed.
             self._count_vote(answer, source)
             self._outbox.send(source, Commit(answer.term, answer.version))
 
@@ -334,7 +353,7 @@ class Leadership:
         term, version = publication.at
         publication.is_committed = True
         self._committed = publication.at
-        # Followers apply while this node does; theirs is the longer way.
+        # Send the commits first: followers then apply concurrently with this node, and their path is the longer one.
         for node_id in sorted(publication.accepted - {self._me.id} - self._leaving):
             self._outbox.send(node_id, Commit(term, version))
         if self._kernel.commit(term=term, version=version):
@@ -345,14 +364,14 @@ class Leadership:
         self._outbox.set_timer("apply_grace", self._settings.apply_grace_s)
 
     def on_rejected(self, source: str, answer: PublishRejected) -> None:
-        """A node will not accept this publication."""
+        """Handle a node's rejection of a published state."""
         publication = self.publication
         if publication is not None and publication.at == (answer.term, answer.version):
             publication.failed.add(source)
             self._check_progress()
 
     def on_applied(self, source: str, version: int) -> None:
-        """A follower shows a state to its clients."""
+        """Record that a follower has applied the state with this version."""
         self._applied[source] = max(self._applied.get(source, 0), version)
         if version >= self._lagging.get(source, version + 1):
             del self._lagging[source]
@@ -362,6 +381,9 @@ class Leadership:
             self._check_progress()
 
     def _check_progress(self) -> None:
+        """Fail the publication if a quorum has become impossible, or finish it if no responsive node still has to apply
+        it.
+        """
         publication = self.publication
         assert publication is not None
         nodes = publication.state.nodes
@@ -373,12 +395,14 @@ class Leadership:
             self._finish_publication()
 
     def on_publish_timeout(self) -> None:
-        """No quorum in time."""
+        """Fail the current publication unless it has been committed."""
         if self.publication is not None and not self.publication.is_committed:
             self._fail_publication(f"not accepted by a majority within {self._settings.publish_timeout_s:g} s")
 
     def on_grace_over(self) -> None:
-        """Somebody has not applied the committed state: go on without waiting for it."""
+        """Finish a committed publication when the grace period ends, without waiting for the nodes that have not
+        applied it.
+        """
         if self.publication is not None and self.publication.is_committed:
             self._finish_publication()
 
@@ -404,7 +428,11 @@ class Leadership:
         self._may_reconfigure = True
 
     def on_lag_timeout(self, node_id: str) -> None:
-        """A node has not applied a state for too long. It may still answer its checks: its lease has to end first."""
+        """Remove a node that has lagged for too long, in two steps: stop renewing its lease, and remove it once that
+        has expired.
+
+        The node may still be answering its checks, which is why the lease has to run out first.
+        """
         if node_id in self._lagging and node_id not in self._leaving:
             self._leaving.add(node_id)
             self._outbox.set_timer(f"lag:{node_id}", limits.LEASE_S)
@@ -412,11 +440,14 @@ class Leadership:
             self._queue.append(NodeLeave(node_id, "lagging"))
 
     def _lose(self, answers: Iterable[tuple[int, CrateError | None]]) -> None:
+        """Report the outcome of each of these commands as unknown."""
         for ticket, _ in answers:
             self._outbox.add(OutcomeLost(ticket))
 
     def abandon(self) -> None:
-        """This node is master no longer: what is in flight may still take effect, what waits was not tried."""
+        """Give up leadership: report the commands in flight as having an unknown outcome, and the queued ones as not
+        attempted.
+        """
         if self.publication is not None:
             self._lose(self.publication.answers)
             self.publication = None
@@ -428,7 +459,7 @@ class Leadership:
     # --- followers ---------------------------------------------------------------------------------------------------
 
     def refuse_join(self, node: NodeInfo, reason: str) -> None:
-        """Tell a node why it cannot be a member."""
+        """Send a node the reason why it may not join, and log it."""
         self._outbox.send(node.id, JoinRefused(reason))
         self._outbox.add(Report(f"node {node.name} ({node.id}) may not join: {reason}"))
 
@@ -461,7 +492,7 @@ class Leadership:
         self.remove(node_id, "followers check retry count exceeded")
 
     def remove(self, node_id: str, reason: str) -> None:
-        """The node is gone: take it out of the cluster, and wait for it no more."""
+        """Queue the removal of a node from the cluster, and stop waiting for it in the current publication."""
         members: Collection[str] = self._kernel.accepted.nodes
         if node_id == self._me.id or (node_id not in members and node_id not in self._failures):
             return
@@ -473,5 +504,8 @@ class Leadership:
 
 
 def _is_same_process(node: NodeInfo, known: NodeInfo | None) -> bool:
-    """Whether a voter has run since it was a member: if none has, the whole cluster was restarted, and transient settings are gone."""
+    """Return True if the node has not restarted since it was recorded as ``known``.
+
+    If every voter has restarted, the whole cluster has, and the transient settings are discarded.
+    """
     return known is not None and known.ephemeral_id == node.ephemeral_id

@@ -1,7 +1,7 @@
-"""What coordination says to other nodes, hears from its host, and wants done.
+"""Defines the messages, events and effects of the coordination protocol.
 
-Messages travel; they are msgspec Structs. Events come in, effects go out; they never leave the process. A message may be
-lost, repeated, delayed or come out of order: timers and terms take care of that.
+Messages are msgspec Structs that travel between nodes. They may be lost, duplicated, delayed or reordered, which timers
+and terms account for. Events (the coordinator's input) and effects (its output) never leave the process.
 """
 
 from __future__ import annotations
@@ -16,40 +16,45 @@ from cratepy.records import dataclass
 
 
 class PreVote(msgspec.Struct, frozen=True, tag_field="$", tag="pre_vote"):
-    """Would you vote for me? Also how a candidate finds out who is master."""
+    """Asks whether the receiver would vote for the sender. A candidate also uses it to find the current master."""
 
     term: int
     round: int
 
 
 class PreVoteAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="pre_vote_answer"):
-    """``leader_id`` is set if the node has a master, which is not the one who asks; then the rest is no vote."""
+    """The reply to a `PreVote`. If the node has a master other than the requester, ``leader_id`` names it and the reply
+    is not a vote.
+    """
 
     term: int
     last_term: int
     last_version: int
     leader_id: str | None
     round: int
-    #: False: the node is not well enough to take part.
+    #: False if the node is unhealthy and takes no part in elections.
     is_willing: bool = True
 
 
 class StartJoin(msgspec.Struct, frozen=True, tag_field="$", tag="start_join"):
-    """Vote in this term: for the sender, or for the ``heir`` that a master names when it steps down."""
+    """Asks for a vote in this term: for the sender, or for the ``successor`` that a master names when it steps down."""
 
     term: int
     heir: str | None = None
 
 
 class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
-    """The vote, and who gives it."""
+    """A vote, and the node that casts it."""
 
     vote: Vote
     node: NodeInfo
 
 
 class JoinRequest(msgspec.Struct, frozen=True, tag_field="$", tag="join_request"):
-    """Take me into the cluster. ``vote`` is there if the last vote went to the master asked."""
+    """Asks the master to add the node to the cluster.
+
+    ``vote`` is included if the node's last vote went to that master.
+    """
 
     term: int
     node: NodeInfo
@@ -62,14 +67,20 @@ class JoinRefused(msgspec.Struct, frozen=True, tag_field="$", tag="join_refused"
 
 
 class Publish(msgspec.Struct, frozen=True, tag_field="$", tag="publish"):
-    """Accept this state. The host may send it as a difference to ``base``, the one (term, version) before it."""
+    """Asks a node to accept this state.
+
+    The driver may send it as a diff against ``base``, the previous (term, version).
+    """
 
     state: ClusterState
     base: tuple[int, int]
 
 
 class Published(msgspec.Struct, frozen=True, tag_field="$", tag="published"):
-    """Accepted and durable. ``join`` is the vote this node gave the master in this term, if it did."""
+    """Confirms that a state is accepted and durable.
+
+    ``join`` is the node's vote for the master in this term, if it cast one.
+    """
 
     term: int
     version: int
@@ -77,7 +88,7 @@ class Published(msgspec.Struct, frozen=True, tag_field="$", tag="published"):
 
 
 class PublishRejected(msgspec.Struct, frozen=True, tag_field="$", tag="publish_rejected"):
-    """Not accepted; ``current_term`` is the term of the node."""
+    """Rejects a published state. ``current_term`` is the rejecting node's term."""
 
     term: int
     version: int
@@ -85,7 +96,10 @@ class PublishRejected(msgspec.Struct, frozen=True, tag_field="$", tag="publish_r
 
 
 class Commit(msgspec.Struct, frozen=True, tag_field="$", tag="commit"):
-    """``age_s``: as in :class:`LeaderCheckAnswer`."""
+    """Announces that the state with this term and version is committed.
+
+    ``age_s`` is as in :class:`LeaderCheckAnswer`.
+    """
 
     term: int
     version: int
@@ -98,20 +112,23 @@ class Applied(msgspec.Struct, frozen=True, tag_field="$", tag="applied"):
 
 
 class LeaderCheck(msgspec.Struct, frozen=True, tag_field="$", tag="leader_check"):
-    """Are you still master, and am I still a member?"""
+    """A follower's check that the receiver is still master and still counts the sender as a member."""
 
     term: int
 
 
 class LeaderCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="leader_check_answer"):
-    """``age_s``: how long ago a majority knew the node as master; filled in when it is sent."""
+    """The reply to a `LeaderCheck`.
+
+    ``age_s``, filled in on sending, is the time since a majority last confirmed the master.
+    """
 
     is_ok: bool
     age_s: float = 0.0
 
 
 class FollowerCheck(msgspec.Struct, frozen=True, tag_field="$", tag="follower_check"):
-    """Do you still follow me?"""
+    """The master's check that the receiver still follows it."""
 
     term: int
 
@@ -122,7 +139,7 @@ class FollowerCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="follo
 
 
 class Leave(msgspec.Struct, frozen=True, tag_field="$", tag="leave"):
-    """I am stopping: take me out now instead of finding out."""
+    """Asks the master to remove the sender, which is stopping, without waiting for failure detection."""
 
 
 Message = (
@@ -161,22 +178,22 @@ class TimerFired:
 
 
 class Change(msgspec.Struct, frozen=True):
-    """A command and what it is known by: however often it is asked for, it is done once."""
+    """A command with the id that makes its submission idempotent."""
 
     command: Command
-    #: Empty: nobody asks for it again.
+    #: Empty if the change is never resubmitted.
     id: str = ""
-    #: Only the master of this term may take it: to another one, or to the same in a later term, it comes too late. 0: any.
+    #: Only the master of this term may apply the change; in any later term it is too late. 0 allows any term.
     term: int = 0
-    #: The version of the state that the node had which asks: no state up to it contains the change.
+    #: The submitting node's state version. No state up to that version contains the change.
     since: int = 0
-    #: It was asked for before, and the answer was lost.
+    #: True if the change was submitted before and the reply was lost.
     is_repeated: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Submitted:
-    """A change for the master; ``ticket`` comes back in the effect that answers it."""
+    """A change submitted to the master. The effect that reports its outcome carries the same ``ticket``."""
 
     ticket: int
     change: Change
@@ -196,21 +213,23 @@ class Disconnected:
 
 @dataclass(frozen=True, slots=True)
 class Bootstrapped:
-    """The first voting configuration, from the operator's list of initial master nodes."""
+    """Supplies the first voting configuration of a new cluster."""
 
     config: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class StepDown:
-    """Stop being master after what is in flight, and hand over to ``heir`` (None: to the best there is)."""
+    """Asks the master to finish the publication in flight and hand over to ``successor``, or to the best candidate if
+    that is None.
+    """
 
     heir: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class HealthChanged:
-    """What the host finds out about its disk; ``problem`` is None while all is well."""
+    """Reports a change in the health of the node's disk. ``problem`` is None if it is healthy."""
 
     problem: str | None
 
@@ -223,7 +242,7 @@ Event = Received | TimerFired | Submitted | Connected | Disconnected | Bootstrap
 
 @dataclass(frozen=True, slots=True)
 class Persist:
-    """Durable before any later effect, and before the next event."""
+    """Persist the term and state. They must be durable before any later effect and before the next event."""
 
     term: int
     state: ClusterState
@@ -244,14 +263,14 @@ class SetTimer:
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """The state is committed: show it to the node."""
+    """Apply this committed state on the local node."""
 
     state: ClusterState
 
 
 @dataclass(frozen=True, slots=True)
 class ModeChanged:
-    """``leader_id`` is None for a candidate, the own id for the master."""
+    """Reports a change of mode. ``leader_id`` is None for a candidate, and the node's own id for the master."""
 
     term: int
     leader_id: str | None
@@ -259,7 +278,7 @@ class ModeChanged:
 
 @dataclass(frozen=True, slots=True)
 class Answered:
-    """The command took effect, at the latest in the state of this version; or ``error`` says why it did not."""
+    """The outcome of a command: it is contained in the state of this version, or it was rejected with ``error``."""
 
     ticket: int
     version: int
@@ -268,21 +287,21 @@ class Answered:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """This node is not master; the command was not tried."""
+    """The command was not attempted, because this node is not master."""
 
     ticket: int
 
 
 @dataclass(frozen=True, slots=True)
 class OutcomeLost:
-    """Nobody knows yet whether the command took effect: the master stepped down meanwhile, or it is too long ago."""
+    """The outcome of the command is unknown, because the master stepped down meanwhile or no longer remembers it."""
 
     ticket: int
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Something an operator should read in the log."""
+    """A message for the operator, to be written to the log."""
 
     text: str
 

@@ -1,10 +1,11 @@
-"""Each change is made once, however often it is asked for: whoever loses the answer asks again, perhaps another master.
+"""Applies each submitted change at most once, even if it is resubmitted, possibly to another master, after a lost
+reply.
 
-In: the committed state, and the changes asked for. Out: states that contain each of them once, and remember it. What is
-remembered is published and committed with the changes themselves, so that every later master knows it.
+The ids of applied changes are published and committed together with the changes, so every later master knows them.
 
-The oldest entry of ``ClusterState.done`` says since when all changes are remembered. A state that has none was made by a
-master that remembers nothing (an earlier version): whether older changes are in it, nobody can tell.
+The oldest entry of ``ClusterState.done`` marks the version since which all changes are recorded. A state without
+entries comes from a master of an earlier version that recorded none, so it is unknown whether it contains older
+changes.
 """
 
 from __future__ import annotations
@@ -21,23 +22,27 @@ from cratepy.model.state import ClusterState, DoneChange
 
 
 class DoneChanges:
-    """Of one term as master."""
+    """Deduplicates submitted changes by id, during one term as master."""
 
     def __init__(self) -> None:
         self._base = ClusterState()
         self._new: dict[str, None] = {}
-        #: Repeated changes that left nothing in the state, with the answer they got: the first request may still be under way.
+        #: The outcomes of resubmitted changes that left no trace in the state. The original request may still arrive
+        #: and must get the same outcome.
         self._settled: dict[str, CrateError | None] = {}
 
     def begin(self, base: ClusterState) -> None:
-        """The next state is made from this one."""
+        """Start a new batch of changes on top of the state ``base``."""
         self._base, self._new = base, {}
 
     def make(
         self, state: ClusterState, change: Change, apply: Callable[[ClusterState, Command], ClusterState]
     ) -> ClusterState:
-        """The state with the change in it. Raises what it is refused with, and PublicationTimeout: it is forgotten whether
-        it was made."""
+        """Apply the change unless it was already applied, and return the resulting state.
+
+        Raise the CrateError that the change is rejected with, or PublicationTimeout if it is too old to know whether it
+        was applied.
+        """
         if change.id in self._settled:
             if (refusal := self._settled[change.id]) is not None:
                 raise refusal
@@ -56,6 +61,10 @@ class DoneChanges:
         return new
 
     def _contains(self, change: Change) -> bool:
+        """Return True if the change was already applied.
+
+        Raise PublicationTimeout if it is a resubmission too old to know that.
+        """
         if not change.id:
             return False
         if change.id in self._new:
@@ -73,13 +82,14 @@ class DoneChanges:
         return False
 
     def _settle(self, change: Change, refusal: CrateError | None) -> None:
+        """Remember the outcome of a resubmitted change that was rejected or changed nothing."""
         if change.is_repeated:
             self._settled[change.id] = refusal
             if len(self._settled) > limits.DONE_CHANGES_MAX:
                 del self._settled[next(iter(self._settled))]
 
     def remembered_in(self, state: ClusterState) -> ClusterState:
-        """The state with the changes that were made, which are those of the next version."""
+        """Return the state with the ids of this batch's changes recorded in ``done``, under the next version."""
         done = self._base.done
         if done and not self._new:
             return state

@@ -1,7 +1,7 @@
-"""The effects of one step, and which timers are alive.
+"""Collects the effects of one coordinator step and tracks the active timers.
 
-A timer is set under a name with a new generation; setting it again or cancelling it makes the older generation stale, so
-that a firing that was on its way when the timer was cancelled is recognised and ignored.
+Each time a named timer is set, it gets a new generation. Setting it again or cancelling it makes the older generation
+stale, so a firing that was already queued is recognised and ignored.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from cratepy.cluster.coordination.messages import Effect, Message, Send, SetTime
 
 
 class Outbox:
-    """Collects effects in order. Lives as long as its coordinator; emptied after every step."""
+    """Collects effects in order. It lives as long as its coordinator and is emptied after every step."""
 
     def __init__(self) -> None:
         self._effects: list[Effect] = []
@@ -38,7 +38,7 @@ class Outbox:
         return name in self._timers
 
     def is_due(self, name: str, generation: int) -> bool:
-        """Whether this firing is the one waited for; it is then pending no more."""
+        """Return True if the firing belongs to the timer's current generation, and clear the timer if so."""
         if self._timers.get(name) != generation:
             return False
         del self._timers[name]

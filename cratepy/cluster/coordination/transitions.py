@@ -1,7 +1,9 @@
-"""The modes of a node and the ways between them: one table, which the coordinator obeys and the documentation shows.
+"""Lists the modes of a node and the allowed transitions, in one table that both the coordinator and the documentation
+use.
 
-A change of mode that is not in the table is a bug and fails an assertion at once; the simulator asserts that every way in
-it is gone. ``python -m cratepy.cluster.coordination.transitions`` prints the diagram of docs/architecture/coordination.md.
+A transition that is not in the table is a bug and fails an assertion. The simulator asserts that every listed
+transition occurs. ``python -m cratepy.cluster.coordination.transitions`` prints the diagram in
+docs/architecture/coordination.md.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from cratepy.records import dataclass
 
 
 class Mode(enum.Enum):
-    """What a node is at a time."""
+    """A node's current role in coordination."""
 
     CANDIDATE = "candidate"
     LEADER = "leader"
@@ -22,7 +24,7 @@ class Mode(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Transition:
-    """A way from one mode to another, and the causes it is taken for."""
+    """An allowed change from one mode to another, with its possible causes."""
 
     source: Mode
     target: Mode
@@ -66,7 +68,7 @@ def is_allowed(source: Mode, target: Mode) -> bool:
 
 
 def diagram() -> str:
-    """The table as a Mermaid state diagram."""
+    """Render the transitions as a Mermaid state diagram."""
     lines = ["stateDiagram-v2", "    [*] --> candidate: the process starts"]
     for transition in TRANSITIONS:
         causes = "<br/>".join(transition.causes)

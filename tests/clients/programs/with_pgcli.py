@@ -1,4 +1,4 @@
-"""What pgcli asks for its completion, and its backslash commands."""
+"""Runs pgcli's completion queries and backslash commands."""
 
 import os
 

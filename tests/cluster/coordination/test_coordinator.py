@@ -1,4 +1,4 @@
-"""What a cluster of cores does in single situations. Random faults, and all that must hold under them: tests/simulation."""
+"""Tests a simulated cluster of coordinators in specific situations. Random faults are covered in tests/simulation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _isolate(cluster: SimulatedCluster, node_id: str) -> None:
 
 
 def test_a_dead_master_is_replaced_within_half_a_second_when_its_connections_break() -> None:
-    """In simulated time; a message that takes two seconds (one of a hundred does) costs another attempt."""
+    """Time is simulated. One message in a hundred takes two seconds, which costs another attempt."""
     slow = 0
     for seed in range(40):
         cluster = _formed(seed, 3)
@@ -43,8 +43,11 @@ def test_a_dead_master_is_replaced_within_half_a_second_when_its_connections_bre
     assert slow <= 4
 
 
-def test_votes_that_are_split_are_cast_again_without_waiting_for_the_end_of_the_attempt() -> None:
-    """In simulated time, with disks that take 40 ms: of 120 elections 8 took 0.6 s and more before, now all end in 0.4 s."""
+def test_a_split_vote_is_retried_before_the_attempt_times_out() -> None:
+    """With simulated disks that take 40 ms, all elections end within 0.4 s.
+
+    Without the early retry, 8 of 120 took 0.6 s or more.
+    """
     for seed in range(60):
         cluster = _formed(seed, 3)
         for node_id in cluster.ids:
@@ -55,7 +58,10 @@ def test_votes_that_are_split_are_cast_again_without_waiting_for_the_end_of_the_
 
 
 def test_thirty_nodes_elect_a_master_though_messages_take_a_tenth_of_a_second() -> None:
-    """Who votes waits before it stands for election itself; otherwise some begin within every round trip, and no master lasts."""
+    """A voter waits before it stands for election.
+
+    Otherwise some node would start in every round trip and no master would last.
+    """
     for seed in range(5):
         cluster = SimulatedCluster(seed=seed, nodes=30)
         cluster.network.delay_s = (0.01, 0.1)
@@ -67,8 +73,8 @@ def test_thirty_nodes_elect_a_master_though_messages_take_a_tenth_of_a_second() 
         assert len(cluster.accepted(leader).nodes) == 30, seed
 
 
-def test_a_node_that_will_be_taken_out_is_not_told_that_it_is_a_member() -> None:
-    """Its connection broke while a publication was under way, and is there again: its lease must not begin anew."""
+def test_a_node_that_is_about_to_be_removed_fails_its_leader_check() -> None:
+    """Its connection broke during a publication and was restored. Its lease must not be renewed."""
     cluster = _formed(0, 3)
     (leader,) = cluster.leaders
     follower = next(node_id for node_id in cluster.ids if node_id != leader)
@@ -111,7 +117,7 @@ def test_a_master_without_its_majority_acknowledges_nothing() -> None:
     assert old not in cluster.leaders
 
 
-def test_a_silent_follower_delays_one_publication_by_the_grace_only() -> None:
+def test_a_silent_follower_delays_one_publication_by_the_grace_period_only() -> None:
     cluster = _formed(5, 3)
     leader = cluster.leaders[0]
     silent = next(n for n in cluster.ids if n != leader)
@@ -138,7 +144,7 @@ def test_a_follower_with_a_slow_disk_learns_late_that_its_state_is_committed() -
         assert cluster.checker.applied[slow] == cluster.checker.applied[leader], seed
 
 
-def test_a_cluster_that_was_never_bootstrapped_elects_nobody() -> None:
+def test_a_cluster_that_was_never_bootstrapped_elects_no_master() -> None:
     cluster = SimulatedCluster(seed=6, nodes=3)
     for node_id in cluster.ids:
         cluster.start(node_id)
@@ -194,8 +200,8 @@ def test_a_master_asked_to_step_down_hands_over_within_a_tenth_of_a_second() -> 
         assert sorted(cluster.accepted(cluster.leaders[0]).nodes) == cluster.ids
 
 
-def test_a_node_without_a_vote_can_be_made_master_and_gets_one() -> None:
-    """Of four nodes three have votes; the fourth, as heir, gave up the moment it had won."""
+def test_a_non_voting_node_can_become_master_and_then_becomes_a_voter() -> None:
+    """Three of four nodes are voters. The fourth, as successor, must not step down as soon as it has won."""
     for seed in range(10):
         cluster = _formed(seed, 4)
         cluster.run_for(3)
@@ -211,7 +217,7 @@ def test_a_node_without_a_vote_can_be_made_master_and_gets_one() -> None:
         assert cluster.answers[ticket] == "ok"
 
 
-def test_stepping_down_loses_no_command_that_waits() -> None:
+def test_stepping_down_answers_every_pending_command() -> None:
     cluster = _formed(1, 3)
     leader = cluster.leaders[0]
     first = cluster.submit(leader)
@@ -229,7 +235,7 @@ def test_a_lone_master_that_steps_down_is_elected_again() -> None:
     assert cluster.leaders == ["n0"]
 
 
-def test_a_master_whose_disk_fails_its_probe_hands_over_and_stays_out_until_it_is_well() -> None:
+def test_a_master_with_a_failing_disk_hands_over_and_stays_out_until_it_recovers() -> None:
     cluster = _formed(3, 3)
     sick = cluster.leaders[0]
     cluster.post(sick, HealthChanged("the disk is slow"))
@@ -242,7 +248,7 @@ def test_a_master_whose_disk_fails_its_probe_hands_over_and_stays_out_until_it_i
     assert sorted(cluster.accepted(cluster.leaders[0]).nodes) == cluster.ids
 
 
-def test_nobody_is_elected_while_every_disk_is_bad() -> None:
+def test_no_master_is_elected_while_every_disk_is_unhealthy() -> None:
     cluster = _formed(4, 3)
     for node_id in cluster.ids:
         cluster.post(node_id, HealthChanged("no space"))
@@ -267,7 +273,7 @@ def test_a_retired_master_leaves_the_configuration_and_hands_over() -> None:
 
 
 def test_a_configuration_without_the_master_is_committed_before_it_hands_over() -> None:
-    """The only voter is retired in favour of a node that has not accepted the change when the master starts anew."""
+    """The only voter is retired in favour of a node that has not yet accepted the change when the master restarts."""
     cluster = _formed(6, 3)
     old = cluster.leaders[0]
     cluster.retire(*(n for n in cluster.ids if n != old))
@@ -288,7 +294,7 @@ def test_without_shrinking_the_configuration_keeps_its_size() -> None:
     assert reconfigured(live="abcde", master_id="a", current=tuple("abc"), may_shrink=False) == tuple("abcde")
 
 
-def test_retired_nodes_vote_no_more_but_a_quorum_stays() -> None:
+def test_retired_nodes_leave_the_voting_configuration_and_a_quorum_remains() -> None:
     assert reconfigured(live="abc", master_id="a", current=tuple("abc"), retired="c") == tuple("ab")
     assert reconfigured(live="abcd", master_id="a", current=tuple("abc"), retired="c") == tuple("abd")
 
@@ -298,7 +304,7 @@ def _ask(cluster: SimulatedCluster, command: Command) -> None:
 
 
 def _created(seed: int) -> tuple[SimulatedCluster, list[StartedCopy]]:
-    """A cluster with a table of four shards on three nodes that are about to start."""
+    """Return a three-node cluster with four initializing shards, and the reports that would start them."""
     cluster = _formed(seed, 3)
     leader = cluster.leaders[0]
     _ask(cluster, CreateTable(definition=definition(shards=4)))
@@ -340,7 +346,7 @@ def test_a_started_shard_waits_for_the_others_of_its_table_for_milliseconds_only
     assert _is_started(cluster) == [True, False, False, False]
 
 
-def test_another_command_takes_started_shards_along_at_once() -> None:
+def test_another_command_publishes_waiting_started_shards_immediately() -> None:
     cluster, copies = _created(13)
     _ask(cluster, ShardsStarted(tuple(copies[:1])))
     _ask(cluster, CreateTable(definition=definition("other")))

@@ -1,4 +1,4 @@
-"""Each guard of the safety kernel, one by one, and random histories of the kernel alone."""
+"""Tests each guard of `CoordinationState`, and its safety in random histories."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _winner() -> CoordinationState:
     return kernel
 
 
-def test_a_quorum_is_more_than_half_and_never_of_nothing() -> None:
+def test_a_quorum_is_more_than_half_of_a_non_empty_configuration() -> None:
     assert is_quorum({"a", "b"}, ABC)
     assert not is_quorum({"a"}, ABC)
     assert not is_quorum({"a"}, ("a", "b"))
@@ -53,7 +53,7 @@ def test_a_vote_counts_in_its_own_term_only() -> None:
             kernel.join("b", Vote(term, 0, 1))
 
 
-def test_a_restarted_node_counts_no_votes_of_the_term_it_forgot_about() -> None:
+def test_a_restarted_node_counts_no_votes_from_its_persisted_term() -> None:
     with pytest.raises(Rejected):
         _kernel(term=2).join("b", Vote(2, 0, 1))
 
@@ -67,7 +67,7 @@ def test_a_voter_with_a_newer_state_is_not_counted() -> None:
     kernel.join("b", Vote(2, 1, 5))
 
 
-def test_nobody_wins_where_there_is_no_configuration() -> None:
+def test_no_election_is_won_without_a_voting_configuration() -> None:
     kernel = _kernel(accepted=ClusterState())
     vote = kernel.start_join(1)
     with pytest.raises(Rejected):
@@ -167,8 +167,11 @@ def test_the_voting_configuration_is_odd_and_never_shrinks_below_three(live: str
     assert found == tuple(wanted) or (live == "de" and set(live) <= set(found))
 
 
-def test_random_histories_have_one_publisher_per_term_and_one_line_of_commits() -> None:
-    """Any message may arrive at any time, any number of times; nodes restart; configurations change at will."""
+def test_random_histories_have_one_publisher_per_term_and_linear_commits() -> None:
+    """Any message may arrive at any time and any number of times.
+
+    Nodes restart, and configurations change arbitrarily.
+    """
     for seed in range(40):
         _explore(seed, steps=1200)
 

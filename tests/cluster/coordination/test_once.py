@@ -1,4 +1,4 @@
-"""A change is made once, however often it is asked for, by whichever master; and what nobody remembers is not guessed."""
+"""Tests that a resubmitted change is applied once by any master, and that a forgotten change is reported as unknown."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ T = RelationName("doc", "t")
 
 
 def published(state: ClusterState, *changes: Change, master: DoneChanges | None = None) -> ClusterState:
-    """The next version with these changes in it."""
+    """Return the next version of the state, with these changes applied."""
     master = DoneChanges() if master is None else master
     master.begin(state)
     new = state
@@ -33,24 +33,24 @@ def repeated(change: Change) -> Change:
 
 
 @pytest.mark.parametrize("command", [RenameTable(name=T, new_name="u"), DropTable(name=T)])
-def test_another_master_does_not_make_a_change_again(command: Command) -> None:
+def test_another_master_does_not_apply_a_change_again(command: Command) -> None:
     before = created(THREE)
     change = Change(command, "id-1", since=before.version)
     after = published(before, change)
-    # A table of the old name may be there again by now.
+    # A table with the old name may exist again by now.
     later = published(after, Change(CreateTable(definition=definition(uuid="uuid-new")), "id-2", since=after.version))
     asked_again = published(later, repeated(change))
     assert asked_again.tables == later.tables
     assert [done.id for done in asked_again.done if done.id] == ["id-1", "id-2"]
 
 
-def test_two_requests_for_one_change_in_one_publication_make_it_once() -> None:
+def test_a_change_submitted_twice_in_one_publication_is_applied_once() -> None:
     change = Change(RenameTable(name=T, new_name="u"), "id-1", since=THREE.version)
     assert published(created(THREE), change, repeated(change)).table(RelationName("doc", "u")) is not None
 
 
-def test_a_repeated_change_that_was_never_made_is_made_or_refused_for_good() -> None:
-    """The first request may still be on its way: it gets the same answer."""
+def test_a_resubmitted_change_that_was_never_applied_gets_a_final_outcome() -> None:
+    """The original request may still be in flight, and must get the same outcome."""
     before = created(THREE)
     change = Change(RenameTable(name=RelationName("doc", "v"), new_name="w"), "id-1", since=before.version)
     master = DoneChanges()
@@ -65,7 +65,7 @@ def test_a_repeated_change_that_was_never_made_is_made_or_refused_for_good() -> 
     )
 
 
-def test_what_is_forgotten_is_unknown() -> None:
+def test_the_outcome_of_a_forgotten_change_is_unknown() -> None:
     state = created(THREE)
     since = state.version
     for number in range(limits.DONE_CHANGES_MAX + 2):

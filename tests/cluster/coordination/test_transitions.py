@@ -1,4 +1,4 @@
-"""The table of modes is what the documentation shows, and every way in it is gone."""
+"""Tests that the documentation shows the table of mode transitions, and that every transition in it occurs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def test_the_document_shows_the_table() -> None:
     assert f"```mermaid\n{diagram()}\n```" in DOCUMENT.read_text()
 
 
-def test_every_way_in_the_table_is_gone_and_no_other() -> None:
+def test_exactly_the_transitions_in_the_table_occur() -> None:
     seen: set[tuple[Mode, Mode]] = set()
     original = Coordinator._enter
 
@@ -25,7 +25,7 @@ def test_every_way_in_the_table_is_gone_and_no_other() -> None:
             seen.add((self.mode, mode))
         original(self, mode)
 
-    with patch.object(Coordinator, "_enter", enter):
+    with patch.object(Coordinator, "_set_mode", enter):
         for seed in range(3):
             explore(seed, seconds=100.0, nodes=3)
     assert seen == {(transition.source, transition.target) for transition in TRANSITIONS}

@@ -1,4 +1,4 @@
-"""Clients of the simulated nodes: they write rows by key and read them, through any node, and keep the ledger."""
+"""Simulates clients that write and read rows by key through any node, and record the results in the ledger."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from tests.simulation.nodes.ledger import Ledger, Violation
 from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.world import World
 
-#: Rows that all clients write; others are inserted by one client.
+#: The number of rows that all clients write. Each other row is inserted by a single client.
 SHARED_ROWS: Final = 6
-#: Of each client, while it is answered at once.
+#: The possible statement rates per client, assuming immediate replies.
 _STATEMENTS_PER_S: Final = (5, 5, 30)
 _CREATE: Final = (
     "CREATE TABLE t (id INTEGER PRIMARY KEY, words TEXT) CLUSTERED INTO 2 SHARDS WITH (number_of_replicas = {replicas})"
@@ -28,7 +28,7 @@ _COMPARE_AND_SET: Final = "UPDATE t SET words = ? WHERE id = ? AND _seq_no = ? A
 
 
 class Client:
-    """One client: a statement after the other."""
+    """A client that runs one statement at a time."""
 
     def __init__(self, world: World, ledger: Ledger, number: int) -> None:
         self._world = world
@@ -114,7 +114,7 @@ class Client:
 
 
 async def create_table(world: World, chance: Random, ledger: Ledger) -> None:
-    """The table, with the rows that all clients write; the cluster may lose its master meanwhile, if the network is slow."""
+    """Create the table and its shared rows. On a slow network the cluster may lose its master meanwhile."""
     node = world.living[0]
     text = _CREATE.format(replicas=chance.choice((1, 1, 2)))
     while not node.cluster.state.tables:

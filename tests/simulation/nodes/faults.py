@@ -1,4 +1,4 @@
-"""What happens to the simulated nodes while clients work."""
+"""Injects faults into the simulated nodes while clients work."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from tests.simulation.nodes.world import World
 
 
 async def inject_until(world: World, end: float) -> None:
-    """One fault after the other; some overlap. Some histories have mostly moves, or mostly crashes."""
+    """Inject faults, some overlapping, until ``end``.
+
+    Some histories have mostly relocations, and some mostly crashes.
+    """
     chance = world.chance.stream("faults")
     faults = (_crash, _crash_all, _isolate, _cut_some, _delay, _move_a_copy, _reset, _heal, _interrupt)
     weights = chance.choice(
@@ -34,7 +37,9 @@ async def inject_until(world: World, end: float) -> None:
 
 
 def deafen_deposed(world: World, end: float, nursery: trio.Nursery) -> None:
-    """In some histories a node whose copy leads no more learns of it late, while all that it says arrives."""
+    """In some histories, cut the incoming links of a node whose primary was just demoted, so that it learns of that
+    late.
+    """
     chance = world.chance.stream("deposed")
     share = chance.choice((0.0, 0.5, 1.0))
 
@@ -74,7 +79,7 @@ async def _isolate(world: World, chance: Random) -> None:
 
 
 async def _cut_some(world: World, chance: Random) -> None:
-    """A node that nobody hears, or that hears nobody, or two that do not hear each other."""
+    """Cut all links to a node, all links from it, or both links between two nodes."""
     victim, other = chance.sample(world.names, 2)
     deaf = {(name, victim): None for name in world.names if name != victim}
     mute = {(victim, name): None for name in world.names if name != victim}
@@ -82,7 +87,7 @@ async def _cut_some(world: World, chance: Random) -> None:
 
 
 async def _interrupt(world: World, chance: Random) -> None:
-    """For a moment one node does not hear another: it learns of new states later than the others."""
+    """Cut one link briefly, so that its target learns of new states later than the other nodes."""
     source, target = chance.sample(world.names, 2)
     world.cut({**world.network.cuts, (source, target): None})
     await trio.sleep(chance.uniform(0.1, 1.5))
@@ -105,7 +110,7 @@ async def _heal(world: World, _: Random) -> None:
 
 
 def heal(world: World) -> None:
-    """Everything works again."""
+    """Repair the network and start all stopped nodes."""
     world.network.straggler_share = 0.0
     world.cut({})
     for name in world.names:
@@ -113,7 +118,7 @@ def heal(world: World) -> None:
 
 
 async def _move_a_copy(world: World, chance: Random) -> None:
-    """A copy goes to a node that has none of its shard."""
+    """Relocate a random shard copy to a node that has no copy of that shard."""
     ready = [process for process in world.living if process.is_ready]
     if not ready:
         return

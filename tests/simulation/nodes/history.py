@@ -1,4 +1,6 @@
-"""One history of whole nodes from its seed: clients and faults, then everything healed, and the copies compared."""
+"""Runs one history of whole nodes from its seed: clients work under faults, then everything is healed and the copies
+are compared.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +21,14 @@ from tests.simulation.nodes.operator import Operator
 from tests.simulation.nodes.world import World
 
 _CLIENTS: Final = 4
-#: After the last fault: how long until all copies are complete, and until a row can be read and written through any node.
+#: The time allowed after the last fault for all copies to be in sync, and then for a read or write through any node.
 _HEALED_S: Final = 60.0
 _ANSWERED_S: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What a seed gave."""
+    """The statistics of one simulated history."""
 
     seed: int
     digest: str
@@ -36,14 +38,14 @@ class History:
     steps: int
     acknowledged: int
     reads: int
-    #: After the last fault, until all copies were complete.
+    #: The time from the last fault until all copies were in sync.
     recovered_s: float
     resizes: int
     restores: int
 
 
 def explore(world: World, *, seconds: float) -> History:
-    """Run the seed of a world. Raises Violation, or whatever else goes wrong in the product."""
+    """Run the world's history and return its statistics. Raise Violation, or any error from the product."""
     ledger = Ledger()
     operator = Operator(world, ledger)
     states: list[ClusterState] = []
@@ -90,7 +92,7 @@ def explore(world: World, *, seconds: float) -> History:
 
 
 async def _watch_copies(world: World, end: float) -> None:
-    """What a primary calls confirmed is in the log of every complete copy, at any time."""
+    """Check periodically that every in-sync copy has logged all operations up to its primary's global checkpoint."""
     while world.now() < end:
         await trio.sleep(0.1)
         newest = max((process.cluster.state for process in world.living), key=lambda state: state.version, default=None)
@@ -116,7 +118,9 @@ async def _wait(world: World, is_so: Any, otherwise: str) -> None:
 
 
 def _is_complete(world: World) -> bool:
-    """Every node sees all nodes and the same state, and every copy is started and counts, and no resize is running."""
+    """Return True if all nodes see each other and the same state, every copy is started and in sync, and no resize is
+    running.
+    """
     states = [process.cluster.state for process in world.living if process.is_ready]
     if len({state.version for state in states}) != 1 or len(states) < len(world.names):
         return False
@@ -143,7 +147,7 @@ async def _require_progress(world: World, ledger: Ledger) -> None:
 
 
 def _compare_copies(world: World, state: ClusterState, ledger: Ledger, operator: Operator) -> None:
-    """All complete copies have the same rows with the same sequence numbers, terms and versions, and those are what clients know."""
+    """Check that all copies have the same rows, seq_nos, terms and versions, and that they match what clients saw."""
     stores = {
         process.cluster.node_id: ShardStore(
             HOME / "nodes" / "0", clock=FakeClock(), files=SimulatedDisk(world.images[process.name])

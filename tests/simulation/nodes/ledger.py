@@ -1,8 +1,8 @@
-"""What clients were told, and whether one copy of each row that takes one statement after the other could have said it.
+"""Records the results that clients saw, and checks that each row's history is linearizable.
 
-Every write to a row appends a word of its own to the row's text, so whoever reads a row is told which writes it has seen, and in which
-order. Of any two texts of a row one begins with the other; a text has every write that was acknowledged before it was asked for, none twice,
-none that was refused; and no text is shorter than one that was known before it was asked for.
+Every write appends a unique word to the row's text, so a read shows which writes it has seen and in which order. Of any
+two texts of a row, one must be a prefix of the other. A text must contain every write acknowledged before the read
+began, none twice and none that was refused. It must not be shorter than a text that was read before the read began.
 """
 
 from __future__ import annotations
@@ -11,23 +11,23 @@ from dataclasses import dataclass, field
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    """Raised when a guarantee is violated."""
 
 
 @dataclass(slots=True)
 class _Row:
-    #: Words of writes that may be there.
+    #: The words of the writes that may be present.
     begun: set[str] = field(default_factory=set)
-    #: Words of writes that must be there, and of those that must not.
+    #: The words of the writes that must be present, and of those that must not.
     acknowledged: set[str] = field(default_factory=set)
     refused: set[str] = field(default_factory=set)
-    #: The longest text that anybody was told.
+    #: The longest text that any client has read.
     longest: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """What was known when a row was asked for."""
+    """What was known about a row when a read of it began."""
 
     row: int
     acknowledged: frozenset[str]
@@ -35,7 +35,7 @@ class Reading:
 
 
 class Ledger:
-    """See the module."""
+    """The record of all writes and reads by clients, which checks each read as it is reported."""
 
     def __init__(self) -> None:
         self._rows: dict[int, _Row] = {}
@@ -51,30 +51,33 @@ class Ledger:
         return sum(len(row.acknowledged) for row in self._rows.values())
 
     def begin(self, row: int) -> str:
-        """A write to the row is sent; its word."""
+        """Record that a write to the row is being sent, and return its unique word."""
         self._words += 1
         word = f"w{self._words}"
         self._rows.setdefault(row, _Row()).begun.add(word)
         return word
 
     def acknowledge(self, row: int, word: str) -> None:
-        """It was done."""
+        """Record that the write was acknowledged."""
         self._rows[row].acknowledged.add(word)
 
     def refuse(self, row: int, word: str) -> None:
-        """It was said not to be done."""
+        """Record that the write was reported as not applied. Raise Violation if it has been read."""
         found = self._rows[row]
         found.refused.add(word)
         if word in found.longest:
             raise Violation(f"row {row}: write {word} was refused, and was read before")
 
     def ask(self, row: int) -> Reading:
-        """Somebody begins to read the row."""
+        """Return what is known about the row at the start of a read."""
         found = self._rows[row]
         return Reading(row, frozenset(found.acknowledged), len(found.longest))
 
     def answer(self, reading: Reading, text: str | None) -> None:
-        """What he was told; None: there is no such row. Raises Violation."""
+        """Check the text that a read returned (None if the row was missing).
+
+        Raise Violation if it is not linearizable.
+        """
         self.reads += 1
         row, found = reading.row, self._rows[reading.row]
         words = tuple((text or "").split())

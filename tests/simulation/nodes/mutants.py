@@ -1,4 +1,4 @@
-"""Rules of whole nodes that are broken on purpose: the simulation has to find each, or it is blind for it."""
+"""Defines deliberate bugs in whole nodes, each of which the simulation must find."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def _forgets(self: RemoteWrites, op_id: str) -> PendingReply:
     return PendingReply()
 
 
-#: (where, what, instead), all of them at once.
+#: An (object, attribute, replacement) patch. All patches of a mutant apply together.
 _Patch = tuple[Any, str, Any]
 OF_CODE: Final[dict[str, tuple[_Patch, ...]]] = {
     "a write is acknowledged before the replicas have it": ((Confirmation, "when_reached", _acknowledges_at_once),),
     "a copy obeys a primary of an older term": (
         (ShardFollower, "_begin_term", _obeys_any_primary),
-        (ReplicaHost, "_copy", _any_open_copy),
+        (ReplicaHost, "_get_open_replica", _any_open_copy),
     ),
     "operation ids are forgotten": (
         (DoneOperations, "find", lambda self, operation, position: None),
@@ -62,7 +62,7 @@ OF_CODE: Final[dict[str, tuple[_Patch, ...]]] = {
     **{name: (patch,) for name, patch in OF_RULES.items()},
 }
 
-#: What a disk leaves out, so that a promise rests on nothing.
+#: Mutants in which the disk skips syncs that a guarantee depends on.
 OF_DISKS: Final[dict[str, Faults]] = {
     "a write is acknowledged before the log is synced": Faults(skipped_syncs=("/translog-",)),
     "the cluster state is not synced": Faults(skipped_syncs=("/_state/",)),
@@ -71,7 +71,7 @@ OF_DISKS: Final[dict[str, Faults]] = {
 
 @contextlib.contextmanager
 def broken(name: str) -> Iterator[Faults]:
-    """The product with this mutant; the faults that disks have."""
+    """Activate the mutant, and yield the disk faults to simulate."""
     with contextlib.ExitStack() as stack:
         for where, what, instead in OF_CODE.get(name, ()):
             stack.enter_context(mock.patch.object(where, what, instead))

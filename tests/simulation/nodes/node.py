@@ -1,9 +1,8 @@
-"""One whole node in the simulation: the product's own classes on a simulated network, disk, clock and threads.
+"""Runs one whole node in the simulation: the product's own classes on a simulated network, disk, clock and threads.
 
-What a process does is what ``cratepy.server.node`` runs, without listeners for clients: the cluster service, execution, the shard store.
-A statement goes through a session of the server, as those of HTTP and PostgreSQL do.
-
-A process that dies goes on in a world of its own: its disk and its connections are taken from it first, and nobody hears what it still says.
+A process runs what ``cratepy.server.node`` runs, without the client listeners: the cluster service, execution and the
+shard store. Statements go through a server session, as they do for HTTP and PostgreSQL. When a process dies, it is
+first detached from its disk and connections, so whatever it still does has no effect.
 """
 
 from __future__ import annotations
@@ -35,17 +34,17 @@ if TYPE_CHECKING:
 
 HOME: Final = Path("/d")
 PORT: Final = 4300
-#: Whose code runs, for what is logged.
+#: The name of the node whose code is running, for log lines.
 PROCESS: Final = contextvars.ContextVar("PROCESS", default="")
 _MEMORY_BYTES: Final = 1024 * limits.MIB
 
 
 class ConnectionLost(Exception):
-    """The node of this client died; nobody knows what became of its statement."""
+    """Raised when the client's node died, which leaves the statement's outcome unknown."""
 
 
 class _Clock:
-    """The clock and the chance of one process."""
+    """The clock and random source of one process."""
 
     def __init__(self, now: Any, chance: Random) -> None:
         self._now = now
@@ -105,14 +104,14 @@ class Process:
         )
 
     def _take_time(self, call: str, _path: str) -> None:
-        """Before each call of the disk: a thread waits for it, and others go on."""
+        """Delay the calling thread before a disk call, which lets other threads run."""
         if call in ("sync", "sync_directory"):
             self.world.threads.sleep(self._chance.uniform(0.0002, self.world.sync_s))
         elif call in ("create", "rename", "unlink", "write", "append"):
             self.world.threads.sleep(self._chance.uniform(0, 0.0005))
 
     async def run(self) -> None:
-        """Until it dies, or is stopped."""
+        """Run the node until it dies or is stopped."""
         PROCESS.set(self.name)
         try:
             with self._scope:
@@ -131,7 +130,7 @@ class Process:
                 await trio.to_thread.run_sync(self.statements.store.close)
 
     def die(self, *, is_power_cut: bool) -> Image:
-        """What the next process finds on the disk."""
+        """Kill the process, and return the disk image that the next one will find."""
         self.is_alive = self.is_ready = False
         variant = self._chance.randrange(FIRST_DRAWN + 4) if is_power_cut else KILLED
         image = self.disk.image().settled(variant, self._chance)
@@ -145,7 +144,7 @@ class Process:
     # --- clients -----------------------------------------------------------------------------------------------------
 
     async def sql(self, text: str, parameters: Sequence[Any] = (), types: Sequence[DataType] = ()) -> Any:
-        """The rows of a statement, or its row count. Raises CrateError, ConnectionLost."""
+        """Run a statement and return its rows or its row count. Raise CrateError or ConnectionLost."""
         outcome: list[Any] = []
         if not self.is_alive:
             raise ConnectionLost
@@ -167,7 +166,7 @@ class Process:
         session = self._session
         compiled = await session.compile(text, types)
         if isinstance(compiled.plan, InsertPlan | UpdatePlan | DeletePlan) and self._chance.random() < 0.5:
-            # As PostgreSQL's extended protocol does.
+            # Take the path that PostgreSQL's extended protocol takes.
             told: list[Answer | CrateError] = []
             is_told = trio.Event()
 

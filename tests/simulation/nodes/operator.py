@@ -1,4 +1,4 @@
-"""What an operator does to the table while clients and faults go on: other numbers of shards, snapshots and restores."""
+"""Simulates an operator who resizes, snapshots and restores the table while clients and faults continue."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ _FAILED = object()
 
 
 class Operator:
-    """Of four seeds one resizes, one makes backups, one does both and one neither."""
+    """The simulated operator. Of every four seeds, one resizes, one makes backups, one does both and one neither."""
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         self._world = world
         self._ledger = ledger
         self._chance: Random = world.chance.stream("operator")
-        #: By the name that a snapshot is restored under: the words of each row that were acknowledged before it began.
+        #: For each restored table's name, the words of each row that were acknowledged before its snapshot began.
         self._promised: dict[str, dict[int, set[str]]] = {}
 
     def start(self, end: float, nursery: trio.Nursery) -> None:
@@ -62,7 +62,9 @@ class Operator:
         return _FAILED
 
     def check_restored(self, name: str, restored: dict[int, str], final: dict[int, str]) -> None:
-        """A restored row is an earlier version of the table's, with all that was acknowledged before the snapshot."""
+        """Check that each restored row is an earlier version of the table's row, with all writes acknowledged before
+        the snapshot.
+        """
         for row, words in restored.items():
             if not final.get(row, "").startswith(words):
                 raise Violation(f"row {row} of {name} is {words!r}, which the table never had")

@@ -98,7 +98,7 @@ async def fetch(node: Process | LocalNode, query: str) -> list[tuple[object, ...
 def lagging(node: Process) -> Iterator[None]:
     """Keep new cluster states from becoming visible on a node until the block ends."""
     held: list[ClusterState] = []
-    with mock.patch.object(node.cluster, "_show", held.append):
+    with mock.patch.object(node.cluster, "_set_visible_state", held.append):
         yield
     if held:
         node.cluster._show(held[-1])

@@ -1,8 +1,9 @@
-"""A simulated network of connections: the transport's seam (:mod:`cratepy.cluster.network`) on simulated time.
+"""Implements the transport's network interface (:mod:`cratepy.cluster.network`) on simulated time.
 
-Bytes arrive in order and late, or not at all while the way is cut; a cut may be in one direction. As TCP does, what was sent into a cut
-is sent again when it is over, and a connection whose bytes stay unacknowledged breaks. A process that dies closes its connections, a machine
-without power is silent, and resets what others still send to it when it is back.
+Bytes arrive in order and with a delay, or not at all while the link is cut, which may be in one direction only. As in
+TCP, bytes sent into a cut are retransmitted when it ends, and a connection whose bytes stay unacknowledged breaks. A
+process that dies closes its connections. A machine without power is silent, and resets its old connections when it is
+back.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from random import Random
 import trio
 
 Address = tuple[str, int]
-#: Bytes that are on their way, or were not read yet, before a sender has to wait.
+#: The number of bytes that may be in flight or unread before a sender has to wait.
 _CAPACITY = 256 * 1024
 
 
@@ -26,14 +27,14 @@ def _error(number: int) -> OSError:
 
 
 class Network:
-    """All connections between hosts, which are names. Everything is drawn from ``chance``."""
+    """All simulated connections between hosts, which are identified by name. All randomness comes from ``chance``."""
 
     def __init__(self, chance: Random) -> None:
         self.chance = chance
         self.delay_s = (0.0002, 0.003)
-        #: The share of messages that come late, because something was sent again.
+        #: The fraction of messages that arrive late, as after a retransmission.
         self.straggler_share = 0.0
-        #: (from, to) of ways that nothing passes.
+        #: The (from, to) links that are cut.
         self.cuts: dict[tuple[str, str], None] = {}
         self.messages = 0
         self.hosts: dict[str, HostNetwork] = {}
@@ -54,7 +55,7 @@ class Network:
         self.on_change()
 
     def on_change(self) -> None:
-        """Ways were cut or opened."""
+        """Notify all streams and waiters that links were cut or restored."""
         self._changed.set()
         self._changed = trio.Event()
         for stream in list(self.streams):
@@ -64,7 +65,7 @@ class Network:
         await self._changed.wait()
 
     def reset(self, one: str, other: str) -> None:
-        """Break all connections between two hosts, as a firewall does that forgets them."""
+        """Break all connections between two hosts, as a firewall does when it forgets them."""
         for stream in list(self.streams):
             if (stream.host, stream.peer_host) in ((one, other), (other, one)):
                 stream.fail(errno.ECONNRESET)
@@ -77,22 +78,23 @@ class Stream:
         self._network = network
         self.host, self.peer_host = host, peer_host
         self.peer: Stream
-        #: (when it arrives, bytes) on the way to this end. Empty bytes: the peer has closed; None: it knows of no such connection.
+        #: The (arrival time, bytes) in flight to this end. Empty bytes mean that the peer has closed, and None is a
+        #: reset.
         self._arriving: deque[tuple[float, bytes | None]] = deque()
         self._last_arrival = 0.0
-        #: Sent by this end while the way was cut.
+        #: The data that this end sent while the link was cut.
         self._held: list[bytes | None] = []
         self._unread_bytes = 0
         self._silence_s = math.inf
         self._unanswered_since = math.inf
         self._failure = 0
         self._is_closed = False
-        #: Wakes who waits to read, at the latest when something arrives; and who waits to write.
+        #: The first wakes a waiting reader, at the latest when data arrives. The second wakes waiting writers.
         self._reading = trio.CancelScope()
         self._changed = trio.Event()
         network.streams[self] = None
 
-    # --- the seam ----------------------------------------------------------------------------------------------------
+    # --- the ByteStream interface -------------------------------------------------------------------------------------
 
     def send(self, data: memoryview, /) -> int:
         self._check()
@@ -197,7 +199,7 @@ class Stream:
     def on_change(self) -> None:
         now = trio.current_time()
         if self._network.is_cut(self.peer_host, self.host):
-            # What is on its way does not arrive; the peer will send it again.
+            # Data in flight does not arrive, and the peer will retransmit it.
             lost = [data for at, data in self._arriving if at > now]
             self._arriving = deque((at, data) for at, data in self._arriving if at <= now)
             self.peer._held = [*lost, *self.peer._held]
@@ -212,7 +214,7 @@ class Stream:
         self._wake()
 
     def fail(self, number: int) -> None:
-        """The connection is broken here."""
+        """Break this end of the connection with the errno."""
         if not self._failure:
             self._failure = number
             self._end()
@@ -229,7 +231,7 @@ class Stream:
 
 
 class HostNetwork:
-    """The network of one process; ``end`` when it dies."""
+    """One process's access to the simulated network. Call ``end`` when the process dies."""
 
     def __init__(self, network: Network, host: str) -> None:
         self._network = network
@@ -260,7 +262,7 @@ class HostNetwork:
         return mine
 
     def end(self, *, is_power_cut: bool) -> None:
-        """The process is gone: its connections are closed, or silent for ever."""
+        """Close the dead process's connections, or leave them silent after a power cut."""
         self.is_alive = False
         for stream in list(self._network.streams):
             if stream.host == self.host:

@@ -1,12 +1,12 @@
-"""Threads that run one at a time, in an order that a seed decides, on simulated time.
+"""Runs the product's threads one at a time, in an order that the seed decides, on simulated time.
 
-The product's threads (of ``trio.to_thread``, the committer, the saver of cluster states, the replay of a log) are real threads here,
-but each runs only while the event loop waits for it, and gives back control where it blocks: at a lock that is held, a condition, an
-event, a queue, a sleep, and wherever the simulated disk takes time. A task of trio stands for each of them, so trio's seeded
-scheduler says who is next, and everybody else may go on in between.
+The product's threads (those of ``trio.to_thread``, the committer, the state saver, translog replay) are real threads
+here. But each runs only while the event loop waits for it, and yields wherever it would block: at a held lock, a
+condition, an event, a queue, a sleep or a simulated disk call. Each thread is represented by a trio task, so trio's
+seeded scheduler picks the next one, and anything else may run in between.
 
-:func:`simulated` replaces ``threading`` and ``queue`` in all modules of the product, and trio's worker threads, as a whole: no
-part of the product has to know, or can forget.
+:func:`simulated` replaces ``threading``, ``queue`` and trio's worker threads in all product modules together, so the
+product needs no knowledge of the simulation.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from unittest import mock
 import outcome
 import trio
 
-#: As many as trio has by default.
+#: The size of trio's default thread pool.
 _POOL = 40
 
 
 class _Pause:
-    """Why a thread does not run: until when, and whether somebody has woken it."""
+    """One wait of a simulated thread: its deadline, and whether it has been woken."""
 
     __slots__ = ("changed", "is_woken", "lock", "until")
 
@@ -39,15 +39,15 @@ class _Pause:
         self.until = until
         self.lock = lock
         self.is_woken = False
-        #: Set on the event loop: woken, or gone on without its task.
+        #: Set on the event loop when the thread is woken, or has continued without its task.
         self.changed = trio.Event()
 
 
 class _Runner:
-    """A thread of the machine, which runs one simulated thread after the other."""
+    """An operating system thread that runs simulated threads one after another."""
 
     def __init__(self, idle: list[_Runner]) -> None:
-        # Both are held but for the moment in which one side hands over to the other.
+        # Both locks are held, except at the moment when one side hands over to the other.
         self.may_run = real_threading.Lock()
         self.has_paused = real_threading.Lock()
         self.may_run.acquire()
@@ -79,37 +79,37 @@ class SimulatedThread:
         self.pause.is_woken = True
         self.result: outcome.Outcome[Any] | None = None
         self.runner: _Runner | None = None
-        #: Who waits for its end: tasks, and other threads.
+        #: The tasks and the threads that wait for this thread to end.
         self.ended = trio.Event()
         self.joining: list[_Pause] = []
 
 
 class Threads:
-    """All threads of a simulation. ``now`` is the simulated time, for any thread."""
+    """The scheduler of all simulated threads. ``now`` returns the simulated time, on any thread."""
 
     def __init__(
         self, now: Callable[[], float], nursery: trio.Nursery, on_failure: Callable[[BaseException], None]
     ) -> None:
         self.now = now
-        #: Called, on the thread, with what a thread of the product did not catch.
+        #: Called on the thread with any exception that a product thread did not catch.
         self.on_failure = on_failure
         self.steps = 0
         self._nursery = nursery
         self._loop = real_threading.get_ident()
         self._by_ident: dict[int, SimulatedThread] = {}
-        #: What threads have woken or begun, for the event loop to do when they pause.
+        #: The wake-ups and thread starts requested by the running thread. The event loop performs them when it pauses.
         self._woken: list[_Pause] = []
         self._begun: list[SimulatedThread] = []
 
     @property
     def current(self) -> SimulatedThread | None:
-        """The simulated thread that asks; None: the event loop."""
+        """The calling simulated thread, or None on the event loop."""
         return self._by_ident.get(real_threading.get_ident())
 
     # --- the event loop's side ---------------------------------------------------------------------------------------
 
     def begin(self, function: Callable[[], Any], name: str) -> SimulatedThread:
-        """A new thread; it runs when its task has its turn. Any thread."""
+        """Start a new simulated thread, which runs when its task is scheduled. This may be called from any thread."""
         thread = SimulatedThread(function, name)
         if self.current is None:
             self._nursery.start_soon(self._drive, thread)
@@ -129,7 +129,7 @@ class Threads:
                     self._step(thread)
 
     def _step(self, thread: SimulatedThread) -> None:
-        """Let it run until it blocks or ends."""
+        """Run the thread until it blocks or ends."""
         self.steps += 1
         pause = thread.pause
         if thread.runner is None:
@@ -149,7 +149,7 @@ class Threads:
             thread.ended.set()
 
     def run_ahead(self, thread: SimulatedThread) -> None:
-        """The event loop waits for something that the thread holds: it goes on, whatever it was waiting for itself."""
+        """Run a thread that holds something the event loop needs, cutting short any timed wait that it is in."""
         while thread.pause.lock is not None and not thread.pause.is_woken:
             holder = thread.pause.lock.holder
             assert holder is not None, "the event loop waits for a thread that waits for the event loop"
@@ -161,7 +161,7 @@ class Threads:
         self._step(thread)
 
     def stacks(self) -> str:
-        """Where the threads wait that have not ended, for who wants to know why."""
+        """Return the stack traces of all unfinished threads, for debugging."""
         frames = sys._current_frames()
         return "\n".join(
             f"thread {thread.name}:\n" + "".join(traceback.format_stack(frames[ident])[:-1])
@@ -181,7 +181,7 @@ class Threads:
             self.wake(waiting)
 
     def wake(self, pause: _Pause) -> None:
-        """Any thread."""
+        """Wake the thread that is blocked in this pause. This may be called from any thread."""
         pause.is_woken = True
         if real_threading.get_ident() == self._loop:
             pause.changed.set()
@@ -189,7 +189,7 @@ class Threads:
             self._woken.append(pause)
 
     def block(self, pause: _Pause) -> bool:
-        """Return when woken (True), or when it is late. On a simulated thread."""
+        """Block the calling simulated thread. Return True if it was woken, or False at the deadline."""
         thread = self.current
         assert thread is not None, "the event loop would block for ever"
         assert thread.runner is not None
@@ -199,7 +199,7 @@ class Threads:
         return pause.is_woken
 
     def sleep(self, seconds: float) -> None:
-        """Time passes for this thread; on the event loop nothing happens."""
+        """Let simulated time pass for the calling thread. On the event loop, do nothing."""
         if self.current is not None:
             self.block(_Pause(self.now() + seconds))
 
@@ -208,7 +208,7 @@ _threads: Threads
 
 
 class Lock:
-    """``threading.Lock``."""
+    """A simulated ``threading.Lock``."""
 
     __slots__ = ("_is_held", "_waiting", "holder")
 
@@ -255,7 +255,7 @@ class Lock:
 
 
 class Condition:
-    """``threading.Condition``."""
+    """A simulated ``threading.Condition``."""
 
     def __init__(self, lock: Lock | None = None) -> None:
         self._lock = Lock() if lock is None else lock
@@ -296,7 +296,7 @@ class Condition:
 
 
 class Event:
-    """``threading.Event``."""
+    """A simulated ``threading.Event``."""
 
     def __init__(self) -> None:
         self._is_set = False
@@ -320,7 +320,7 @@ class Event:
 
 
 class SimpleQueue:
-    """``queue.SimpleQueue``."""
+    """A simulated ``queue.SimpleQueue``."""
 
     def __init__(self) -> None:
         self._items: deque[Any] = deque()
@@ -337,7 +337,7 @@ class SimpleQueue:
 
 
 class Thread:
-    """``threading.Thread``."""
+    """A simulated ``threading.Thread``."""
 
     def __init__(self, *, target: Callable[..., Any], args: tuple[Any, ...] = (), name: str = "", daemon: bool = False):
         self._target = lambda: target(*args)
@@ -350,7 +350,7 @@ class Thread:
     def _run(self) -> None:
         try:
             self._target()
-        except Exception as error:  # the machine would only print it
+        except Exception as error:  # a real thread would only print it
             _threads.on_failure(error)
 
     def join(self) -> None:
@@ -381,7 +381,7 @@ async def _run_sync(
     abandon_on_cancel: bool = False,
     limiter: trio.CapacityLimiter | None = None,
 ) -> Any:
-    """``trio.to_thread.run_sync``."""
+    """Stand in for ``trio.to_thread.run_sync``, using a simulated thread."""
     await trio.lowlevel.checkpoint_if_cancelled()
     place = object()
     if limiter is not None:
@@ -405,14 +405,14 @@ async def _run_sync(
 
 
 def _from_thread_run(function: Callable[..., Any], *args: Any) -> None:
-    """``trio.from_thread.run``, which the product uses to sleep."""
+    """Stand in for ``trio.from_thread.run``, which the product uses only to sleep."""
     assert function is trio.sleep
     _threads.sleep(*args)
 
 
 @contextmanager
 def simulated(threads: Threads) -> Iterator[None]:
-    """All threads of the product are those of this simulation."""
+    """Replace all of the product's threading with this simulation for the duration of the context."""
     global _threads
     _threads = threads
     replaced: list[tuple[Any, str, Any]] = []

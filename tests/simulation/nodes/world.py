@@ -1,4 +1,4 @@
-"""A cluster of whole nodes in one process: what they share, and what happens to them."""
+"""Simulates a cluster of whole nodes in one process, with their shared environment and their failures."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.simulation.nodes.node import PROCESS, Process
 from tests.simulation.nodes.sockets import Network
 from tests.simulation.nodes.threads import Threads, simulated
 
-#: Bounds that a short history would not reach, or that would only cost time.
+#: Overrides for limits that a short history would not reach, or that would only cost time.
 _LIMITS: Final = {
     "STATE_LOG_RESERVE_BYTES": 16 * limits.KIB,
     "TRANSLOG_RESERVE_BYTES_MIN": 4 * limits.KIB,
@@ -38,17 +38,17 @@ _LIMITS: Final = {
     "CHANGE_PAGE_BYTES": limits.KIB,
     "MIRROR_CHECKPOINT_S": 0.5,
     "RECOVERY_PIECE_BYTES": 4 * limits.KIB,
-    # The watermarks are about the disk of the machine.
+    # The watermarks would measure the machine's real disk.
     "DISK_WATCH_S": math.inf,
 }
-#: How long nodes may take to end.
+#: How long the nodes may take to shut down.
 _END_S: Final = 60.0
-#: How long it takes to send or fetch a piece of a file of a repository.
+#: How long it takes to upload or download one file chunk of a repository.
 _REPOSITORY_PIECE_S: Final = 0.01
 
 
 class World:
-    """Nodes by name, their disks, the network between them, and the story of what happened."""
+    """The simulated nodes by name, with their disks, the network between them and the event log."""
 
     def __init__(
         self, seed: int, *, nodes: int = 3, disk_faults: Faults | None = None, story_length: int = 400
@@ -60,16 +60,17 @@ class World:
         self.network = Network(self.chance.stream("network"))
         self.network.delay_s = weather.choice(((0.0002, 0.003), (0.0005, 0.02), (0.001, 0.1)))
         self.disk_faults = Faults() if disk_faults is None else disk_faults
-        #: The longest that a sync takes.
+        #: The maximum duration of a sync.
         self.sync_s = weather.choice((0.004, 0.05))
         self.images: dict[str, Image] = {}
-        #: For repositories; it outlives the nodes.
+        #: The disk of the repositories, which outlives the nodes.
         self.shared_disk = SimulatedDisk(None)
         self.processes: dict[str, Process] = {}
-        #: Those that lived until the end.
+        #: The processes that were alive at the end.
         self.ended: list[Process] = []
         self.crashes = 0
-        #: The newest state that any node has seen, and who is told the names of nodes whose copies it lets lead no more.
+        #: The newest state that any node has seen, and a callback for the names of the nodes whose primaries it
+        #: demotes.
         self._newest = ClusterState()
         self.on_deposed: Callable[[set[str]], None] | None = None
         self.story: deque[str] = deque(maxlen=story_length)
@@ -83,11 +84,11 @@ class World:
         self.spill_path = Path(tempfile.gettempdir()) / "cratepy-simulation"
 
     def now(self) -> float:
-        """Simulated seconds, on any thread."""
+        """Return the simulated time in seconds. This may be called from any thread."""
         return self.clock.current_time()
 
     def log_to_story(self) -> None:
-        """What the nodes log becomes part of the story."""
+        """Add the nodes' log output to the event log."""
         handler = logging.Handler()
 
         def emit(record: logging.LogRecord) -> None:
@@ -108,7 +109,7 @@ class World:
 
     @property
     def digest(self) -> str:
-        """Equal for equal histories."""
+        """A hash of the history, which is equal for equal histories."""
         self._digest.update(f"{self.threads.steps} {self.network.messages}".encode())
         return self._digest.hexdigest()[:16]
 
@@ -137,7 +138,7 @@ class World:
             self.network.on_change()
 
     def on_state(self, _: ClusterState, state: ClusterState) -> None:
-        """A node begins to apply a state."""
+        """Observe a state that a node is applying, and report any demoted primaries to ``on_deposed``."""
         if state.version <= self._newest.version:
             return
         before, self._newest = self._newest, state
@@ -152,17 +153,17 @@ class World:
             self.on_deposed(deposed)
 
     def cut(self, cuts: dict[tuple[str, str], None]) -> None:
-        """These ways of the network are cut, and no others."""
+        """Cut exactly these (from, to) links of the network, and restore all others."""
         self.tell("network", f"cuts {' '.join(f'{a}>{b}' for a, b in cuts) or 'nothing'}")
         self.network.set_cuts(cuts)
 
     def fail(self, failure: BaseException) -> None:
-        """The history is over: something went wrong that must not."""
+        """End the history with this failure."""
         self._failures.append(failure)
         self._script.cancel()
 
     def run(self, script: Callable[[World], Any]) -> None:
-        """The script as the main task, until it ends; then all nodes are killed. Raises what went wrong first."""
+        """Run the script as the main task, then kill all nodes. Raise the first failure, if there was one."""
 
         async def main() -> None:
             async with trio.open_nursery() as self.nursery:
@@ -183,7 +184,10 @@ class World:
         jump = self.clock._autojump
 
         def checked_jump() -> None:
-            """Called when every task waits. What is raised here ends trio at once, whatever its tasks wait for."""
+            """Advance the clock when all tasks wait, or report a deadlock.
+
+            An exception raised here ends trio immediately.
+            """
             next_deadline = _run.GLOBAL_RUN_CONTEXT.runner.deadlines.next_deadline()
             if next_deadline == math.inf or self.now() > self._latest:
                 names = ", ".join(sorted(task.name for task in self.nursery.child_tasks))
@@ -237,7 +241,7 @@ def _small_limits() -> Iterator[None]:
 
 @contextmanager
 def _deterministic(chance: Chance) -> Iterator[None]:
-    """The order of tasks from the seed."""
+    """Make trio's task order depend only on the seed."""
     with mock.patch.object(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True):
         _run._r.seed(chance.stream("trio").getrandbits(64))
         yield
