@@ -1,4 +1,4 @@
-"""What the benchmarks share: a cratepy node, a PostgreSQL server, pgbench, and the printing of claims."""
+"""Provides what the benchmarks share: a cratepy node, a PostgreSQL server, pgbench, and the printing of results."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PGBENCH_SECONDS: Final = int(os.environ.get("BENCH_SECONDS", "6"))
 
 @dataclass(frozen=True)
 class Claim:
-    """One figure: ours against the peer's; ``aim`` bounds the ratio from above or below."""
+    """One measurement of cratepy and of a peer. ``aim`` is an upper or lower bound for their ratio."""
 
     name: str
     ours: float
@@ -61,7 +61,10 @@ def print_claims(claims: Sequence[Claim]) -> None:
 
 @contextlib.contextmanager
 def cratepy_node() -> Iterator[Node]:
-    """One node of ours with an empty data directory; its repositories may be in ``repos`` beside it."""
+    """Run one cratepy node with an empty data directory.
+
+    Repositories are allowed in ``repos`` next to that directory.
+    """
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
         Cluster(Path(directory), size=1, settings=(f"path.repo={directory}/repos",)) as cluster,
@@ -82,7 +85,9 @@ class Postgres:
 
 @contextlib.contextmanager
 def postgres_server() -> Iterator[Postgres]:
-    """PostgreSQL from Debian's package, data in a temporary directory; as user postgres if we are root."""
+    """Run PostgreSQL from Debian's package with its data in a temporary directory, as the user postgres
+    if we are root.
+    """
     found = sorted(glob.glob("/usr/lib/postgresql/*/bin"))
     if not found:
         raise SystemExit("the benchmarks compare with PostgreSQL: apt-get install -y postgresql")
@@ -163,7 +168,10 @@ def pgbench(
 
 @contextlib.contextmanager
 def peak_memory_mib(node: Node) -> Iterator[Callable[[], float]]:
-    """The most memory that the node has held since, without mapped files: the system takes those back when it needs to."""
+    """Yield a function that returns the node's peak memory so far, in MiB.
+
+    Mapped files are excluded, because the system can reclaim them.
+    """
     assert node.process is not None
     process, is_over, seen = psutil.Process(node.process.pid), threading.Event(), [0]
 

@@ -1,4 +1,6 @@
-"""What three nodes would gain on three machines: the processor time of the busiest beside that of a single node, and the bytes between them."""
+"""Estimates the gain from three nodes on three machines: compares the processor time of the busiest node with that of a
+single node, and counts the bytes exchanged.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Each kind of query over 1 and 30 million rows, on a node with ``memory.limit`` of 2 GiB, and ten at once."""
+"""Measures each kind of query over 1 and 30 million rows on a node with a ``memory.limit`` of 2 GiB, and ten queries
+concurrently.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ QUERIES = {
     "join": "SELECT count(*), sum(b.value) FROM events a JOIN events b USING (visitor) WHERE a.value < 1",
     "hours of a time zone": "SELECT date_format('%Y-%m-%d %H', 'Europe/Berlin', ts), count(*) FROM events GROUP BY 1",
 }
-#: Runs before the measured ones: indexes of columns are built meanwhile.
+#: The number of warm-up runs, during which column indexes are built.
 WARMING = {"equality": 50}
 
 

@@ -1,21 +1,24 @@
-"""Rows like those of ClickBench's ``hits``: 31 of its columns, with the cardinalities, heads and correlations of the real ones.
+"""Generates rows like those of ClickBench's ``hits``: 31 of its columns, with realistic cardinalities, frequent values
+and correlations.
 
-In: a number of rows and a seed. Out: Arrow columns at rest (``table``, ``batches``), the definition of the table, and its
-CREATE TABLE. The same seed gives the same rows. About 6 s a million rows.
+It provides Arrow columns in storage representation (``table``, ``batches``), the table definition and its CREATE TABLE.
+The same seed gives the same rows. Generating a million rows takes about 6 s.
 
-What is taken from the real 100 M rows (public query logs and the texts of ClickBench's queries): distinct values and the
-shares of the most frequent ones. A table of N rows has ``full · (N / 100 M)^0.7`` distinct users, addresses, URLs, titles
-and phrases and ``^0.25`` distinct regions and counters: more rows see new users, but hardly new regions. A value is drawn
-from an explicit head (the real shares), a tail that appears once, or a body that falls like Zipf with exponent 0.4.
+The distinct counts and the shares of the most frequent values come from the real 100 M rows (public query logs and the
+texts of ClickBench's queries). A table of N rows has ``full · (N / 100 M)^0.7`` distinct users, addresses, URLs, titles
+and phrases, and uses the exponent 0.25 for regions and counters: more rows bring new users but hardly any new regions.
+A value is drawn from an explicit head (the real shares), a tail of values that appear once, or a Zipf-like body with
+exponent 0.4.
 
-    UserID 17.6 M distinct, top 0.03 % · URL 18.3 M, top 3.29 % · ClientIP 9.9 M · SearchPhrase 6.0 M, 86.8 % empty ·
-    RegionID 9,040, top 18.3 % · CounterID 6,506, 62 has 0.7 % · AdvEngineID 0 in 99.4 % · MobilePhoneModel 166, mostly empty ·
-    WatchID unique · EventTime over July 2013, ascending · texts are UTF-8, titles and phrases mostly Cyrillic
+- UserID: 17.6 M distinct, top 0.03 %. URL: 18.3 M, top 3.29 %. ClientIP: 9.9 M. SearchPhrase: 6.0 M, 86.8 % empty.
+- RegionID: 9,040, top 18.3 %. CounterID: 6,506, and 62 has 0.7 %. AdvEngineID: 0 in 99.4 %. MobilePhoneModel: 166,
+  mostly empty.
+- WatchID is unique. EventTime ascends over July 2013. Strings are UTF-8, and titles and phrases are mostly Cyrillic.
 
-Rows come in sessions: runs of hits of one user share address, region, browser and screen, and half of the time the page
-of a hit is the referer of the next. That is what codecs live on, so without it a benchmark of bytes would be worth nothing.
-The length of texts was chosen so that plain Arrow IPC takes about 270 bytes a row, as for the rows other databases were
-measured with (CrateDB 6.4 245, DuckDB 196, Parquet 107 bytes a row).
+Rows come in sessions. The hits of one user share address, region, browser and screen, and half of the time a hit's page
+is the referer of the next. Codecs exploit exactly this, so a size benchmark would be meaningless without it. String
+lengths are chosen so that uncompressed Arrow IPC takes about 270 bytes per row, like the rows that other databases were
+measured with (CrateDB 6.4 245, DuckDB 196, Parquet 107 bytes per row).
 """
 
 from __future__ import annotations
@@ -73,7 +76,7 @@ _URL_HEAD: Final = (0.0329, 0.0163, 0.0079, 0.0058, 0.0051)
 _BODY_EXPONENT: Final = 0.4
 _TAIL_SHARE: Final = 0.3
 _SESSION_HITS: Final = 6
-#: One generator's chunk; what a chunk holds depends on the seed, the rows and its number only.
+#: The rows generated at a time. A chunk's contents depend only on the seed, the total row count and the chunk's number.
 CHUNK_ROWS: Final = 250_000
 
 
@@ -89,29 +92,31 @@ def definition(*, uuid: str = "hits", settings: dict[str, Any] | None = None) ->
 
 
 def create_table(name: str = "hits", *, options: str = "") -> str:
-    """The statement; ``options`` go behind the columns."""
+    """Return the CREATE TABLE statement, with ``options`` appended after the column list."""
     columns = ", ".join(f'"{column}" {kind.kind.upper()}' for column, kind in COLUMNS.items())
     return f"CREATE TABLE {name} ({columns}) {options}"
 
 
 def table(rows: int, *, seed: int = 1) -> pa.Table:
-    """All rows with ClickBench's names."""
+    """Return all rows, with ClickBench's column names."""
     return pa.Table.from_batches(list(chunks(rows, seed=seed)))
 
 
 def batches(rows: int, *, batch_rows: int, seed: int = 1) -> Iterator[pa.RecordBatch]:
-    """Columns as a shard takes them, ``c1`` …: at most ``batch_rows`` each, never across chunks."""
+    """Yield the rows with a shard's physical column names (``c1`` …), at most ``batch_rows`` at a time and never across
+    chunks.
+    """
     names = [f"c{i + 1}" for i in range(len(COLUMNS))]
     for chunk in chunks(rows, seed=seed):
         stored = pa.RecordBatch.from_arrays(chunk.columns, names=names)
         for first in range(0, stored.num_rows, batch_rows):
             part = stored.slice(first, batch_rows)
-            # A slice would serialize, and be weighed, like the whole chunk's text.
+            # A slice would be serialized and measured with all of the chunk's string data.
             yield pa.Table.from_batches([part]).combine_chunks().to_batches()[0]
 
 
 def chunks(rows: int, *, seed: int = 1) -> Iterator[pa.RecordBatch]:
-    """The rows in order, ``CHUNK_ROWS`` at a time."""
+    """Yield the rows in order, ``CHUNK_ROWS`` at a time."""
     texts = _Texts(rows, seed)
     for number, first in enumerate(range(0, rows, CHUNK_ROWS)):
         yield _chunk(np.random.default_rng((seed, number)), first, min(CHUNK_ROWS, rows - first), rows, texts)
@@ -124,7 +129,10 @@ def _distinct(full: int, rows: int, *, power: float = 0.7) -> int:
 def _draw(
     random: np.random.Generator, count: int, distinct: int, *, head: tuple[float, ...] = (), tail: float = 0.0
 ) -> np.ndarray:
-    """Ordinals below ``distinct``: the first are the head, the last ones hardly ever repeat."""
+    """Draw ``count`` ordinals below ``distinct``.
+
+    The first ones have the shares in ``head``, and the last ones hardly ever repeat.
+    """
     where = random.random(count)
     tail_size = int(distinct * tail)
     body_size = max(1, distinct - len(head) - tail_size)
@@ -137,7 +145,7 @@ def _draw(
 
 
 def _mixed(ordinals: np.ndarray, salt: int) -> np.ndarray:
-    """int64 that looks random and is the same for the same ordinal (splitmix64)."""
+    """Hash each ordinal to a pseudo-random int64 (splitmix64)."""
     x = (ordinals.astype(np.uint64) + np.uint64(salt)) * np.uint64(0x9E3779B97F4A7C15)
     x = (x ^ (x >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     x = (x ^ (x >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
@@ -145,12 +153,12 @@ def _mixed(ordinals: np.ndarray, salt: int) -> np.ndarray:
 
 
 def _uniform(ordinals: np.ndarray, salt: int) -> np.ndarray:
-    """Below 1, the same for the same ordinal."""
+    """Hash each ordinal to a float in [0, 1)."""
     return (_mixed(ordinals, salt).astype(np.uint64) >> np.uint64(11)).astype(np.float64) / 2**53
 
 
 def _of_user(users: np.ndarray, salt: int, values: tuple[int, ...], shares: tuple[float, ...]) -> np.ndarray:
-    """A property of each user, the same in all of his hits."""
+    """Assign one of ``values`` to each user, with the given shares. A user gets the same value in every hit."""
     places = np.minimum(np.searchsorted(np.cumsum(shares), _uniform(users, salt)), len(values) - 1)
     return np.array(values)[places]
 
@@ -162,7 +170,7 @@ def _regions(users: np.ndarray, rows: int) -> np.ndarray:
 
 
 def _chunk(random: np.random.Generator, first: int, count: int, rows: int, texts: _Texts) -> pa.RecordBatch:
-    # Sessions are interleaved as visitors are: each hit belongs to one of the sessions that are open around it.
+    # Sessions are interleaved like real visitors: each hit belongs to one of the sessions that are open at that time.
     sessions = max(1, count // _SESSION_HITS)
     session = (np.arange(count) * sessions // count + random.integers(-40, 41, count)).clip(0, sessions - 1)
     session_user = _draw(random, sessions, _distinct(17_630_976, rows), tail=_TAIL_SHARE)
@@ -229,7 +237,7 @@ _MODELS: Final = pa.array(["", "iPad", "iPhone 4", "GT-I9500", "Nokia 5800"])
 
 
 class _Texts:
-    """Texts by ordinal; each is made when it is asked for, from words of a fixed vocabulary."""
+    """Generates the string for an ordinal on demand, from a fixed vocabulary."""
 
     def __init__(self, rows: int, seed: int) -> None:
         random = np.random.default_rng((seed, 1 << 40))
@@ -247,14 +255,16 @@ class _Texts:
     def pages(
         self, random: np.random.Generator, session: np.ndarray, count: int
     ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """URL and referer of each hit, and whether the referer is the page before in the same session."""
+        """Return the URL and referer ordinals of each hit, and whether the referer is the previous page of the same
+        session.
+        """
         url = _draw(random, count, self.urls_count, head=_URL_HEAD, tail=_TAIL_SHARE)
         order = np.argsort(session, kind="stable")
         before = np.empty(count, dtype=np.int64)
         before[order] = np.concatenate((url[order][:1], url[order][:-1]))
         is_linked = random.random(count) < 0.5
         elsewhere = _draw(random, count, self.urls_count, head=_URL_HEAD, tail=_TAIL_SHARE)
-        # Ordinal -1 is the empty text: a fifth of all hits come from nowhere.
+        # Ordinal -1 is the empty string: a fifth of all hits have no referer.
         outside = np.where(random.random(count) < 0.4, -1, elsewhere)
         return url, np.where(is_linked, before, outside), is_linked
 
@@ -265,7 +275,7 @@ class _Texts:
             if i < 0:
                 return ""
             m = i * 0x9E3779B97F4A7C15 & 0xFFFFFFFFFFFFFFFF
-            # A host's number is a product: a few hosts have most of the pages.
+            # The host's number is a product, so that a few hosts have most of the pages.
             path = f"{hosts[(m >> 40) % len(hosts) * (m >> 20 & 255) >> 8]}{latin[m % 211]}/{latin[(m >> 8) % 3001]}"
             if m & 3:
                 path += f"-{latin[(m >> 22) % 20_000]}/{m >> 42 & 0x3FFFF}"

@@ -1,4 +1,4 @@
-"""Rows by their primary key over the PostgreSQL protocol, one and a hundred, and SELECT 1, against PostgreSQL."""
+"""Compares primary key lookups (one and a hundred keys) and SELECT 1 with PostgreSQL, over the PostgreSQL protocol."""
 
 from __future__ import annotations
 

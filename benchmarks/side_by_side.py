@@ -1,6 +1,7 @@
-"""cratepy and PostgreSQL beside each other: the same statements to both, by turns, and what they cost in processor time.
+"""Runs the same statements on cratepy and PostgreSQL in alternating turns, and measures their processor time.
 
-Other work on the machine hits both sides of a ratio if the turns are short, and processor time does not count it at all.
+With short turns, other load on the machine affects both sides of a ratio alike. Processor time excludes that load
+entirely.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ TURN_SECONDS: Final = max(1, round(PGBENCH_SECONDS / TURNS))
 
 @dataclass(frozen=True)
 class Server:
-    """One of the two; what it is asked over PostgreSQL's protocol."""
+    """One of the two servers, accessed over the PostgreSQL protocol."""
 
     name: str
     port: int
@@ -48,29 +49,29 @@ class Server:
             connection.execute(f"CREATE TABLE {name} ({columns}){shards}".encode())
 
     def settle(self, table: str) -> None:
-        """Let searches see what was written, as after a while."""
+        """Bring the table to its steady state after a load: REFRESH for cratepy, VACUUM ANALYZE for PostgreSQL."""
         with self.connect() as connection:
             connection.execute((f"REFRESH TABLE {table}" if self.is_ours else f"VACUUM ANALYZE {table}").encode())
 
     def value(self, query: str) -> object:
-        """The one value of a query."""
+        """Return the single value that the query yields."""
         with self.connect() as connection:
             row = connection.execute(query.encode()).fetchone()
         assert row is not None
         return row[0]
 
     def cpu_seconds(self) -> float:
-        """Processor time of all its processes until now, of those that have ended, too."""
+        """Return the processor time of all the server's processes so far, including those that have exited."""
         while True:
             processes = [self.process, *self.process.children(recursive=True)]
-            # A backend that ends meanwhile is counted by its parent then.
+            # Retry if a backend exits meanwhile; its time is then counted in its parent.
             with contextlib.suppress(psutil.NoSuchProcess):
                 return sum(sum(process.cpu_times()[:4]) for process in processes)
 
 
 @contextlib.contextmanager
 def both_servers() -> Iterator[tuple[Server, Server]]:
-    """A node of ours and a PostgreSQL, both empty."""
+    """Run an empty cratepy node and an empty PostgreSQL server."""
     with cratepy_node() as node, postgres_server() as postgres:
         assert node.process is not None
         ours = Server("cratepy", node.psql_port, "crate", "doc", psutil.Process(node.process.pid))
@@ -82,7 +83,10 @@ def both_servers() -> Iterator[tuple[Server, Server]]:
 
 
 def check_same(servers: Iterable[Server], query: str) -> None:
-    """Both sides have to have done the same before a ratio says anything."""
+    """Raise RuntimeError unless the query gives the same value on all servers.
+
+    A ratio is meaningful only if both did the same work.
+    """
     found = {server.name: server.value(query) for server in servers}
     if len(set(found.values())) != 1:
         raise RuntimeError(f"the two sides have not done the same: {query}: {found}")
@@ -90,11 +94,13 @@ def check_same(servers: Iterable[Server], query: str) -> None:
 
 @dataclass(frozen=True)
 class Turn:
-    """What one side did in one turn: its figure, and how many statements (or rows) the processor time is shared by."""
+    """The result of one turn on one server: the measurement, and the number of statements or rows that share its
+    processor time.
+    """
 
     figure: float
     count: int
-    #: If it was measured without what came before, as connecting.
+    #: The processor time, if the turn measured it itself to exclude setup such as connecting.
     cpu_seconds: float | None = None
 
 
@@ -107,7 +113,7 @@ def compare(
     aim: float,
     is_upper_bound: bool,
 ) -> Claim:
-    """The turn with the median ratio."""
+    """Measure both servers for several turns, and return the turn with the median ratio."""
     claims = []
     for _ in range(TURNS):
         turns, cpu = [], []
@@ -123,7 +129,9 @@ def compare(
 
 
 def pgbench_turn(server: Server, script: str, *, clients: int, mode: str = "prepared") -> Turn:
-    """The median of one client in µs, the rate of several."""
+    """Run one turn of pgbench. The measurement is the median latency in µs for one client, and the throughput for
+    several.
+    """
     result = pgbench(
         server.port,
         script,
@@ -137,7 +145,7 @@ def pgbench_turn(server: Server, script: str, *, clients: int, mode: str = "prep
 
 
 class Prepared:
-    """A prepared statement, executed through libpq itself, so that the client's share of the time is small."""
+    """A prepared statement that is executed directly through libpq, to keep the client's overhead small."""
 
     def __init__(self, connection: psycopg.Connection, text: str) -> None:
         self._connection = connection.pgconn
@@ -146,7 +154,7 @@ class Prepared:
         assert result.status == ExecStatus.COMMAND_OK, result.error_message
 
     def rows(self, *parameters: bytes) -> int:
-        """Execute it; returns how many rows came or were written."""
+        """Execute the statement, and return the number of rows returned or written."""
         result = self._connection.exec_prepared(self._name, parameters)
         if result.status not in (ExecStatus.TUPLES_OK, ExecStatus.COMMAND_OK):
             raise RuntimeError(result.error_message.decode())
@@ -154,7 +162,10 @@ class Prepared:
 
 
 def median_turn(server: Server, text: str, parameters: Sequence[tuple[bytes, ...]], *, rows: int) -> Turn:
-    """The median in µs of a statement that gives so many rows with each of the parameters."""
+    """Run one turn that measures a statement's median latency in µs.
+
+    Every set of parameters must return ``rows`` rows.
+    """
     times = []
     with server.connect() as connection:
         statement = Prepared(connection, text)
@@ -170,13 +181,13 @@ def median_turn(server: Server, text: str, parameters: Sequence[tuple[bytes, ...
 
 
 class WaitingTime:
-    """How long threads were ready to run while the kernel ran others: the second number of their schedstat."""
+    """Measures how long threads were runnable while the kernel ran others (the second field of their schedstat)."""
 
     def __init__(self, thread_ids: Iterable[int]) -> None:
         self._files = [os.open(f"/proc/{thread_id}/schedstat", os.O_RDONLY) for thread_id in thread_ids]
 
     def microseconds(self) -> float:
-        """Until now."""
+        """Return the total waiting time so far."""
         return sum(int(os.pread(file, 100, 0).split()[1]) for file in self._files) / 1000
 
     def close(self) -> None:

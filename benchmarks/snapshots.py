@@ -1,7 +1,8 @@
-"""How fast a table goes into a repository on the same disk and comes back, against a plain copy of the same files.
+"""Measures how fast a table is snapshotted to a repository on the same disk and restored, compared with copying the
+same files.
 
-The copy is synced as the repository's files are. Rates are unlimited (``max_snapshot_bytes_per_sec = 0``); rows do not compress well. A second
-snapshot after a small change has to cost that change.
+The copies are fsynced like the repository's files. Rates are unlimited (``max_snapshot_bytes_per_sec = 0``), and the
+rows do not compress well. A second snapshot after a small change should cost only as much as that change.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ def _seconds(node: Node, statement: str) -> float:
 
 
 def _copied(files: list[Path], target: Path) -> float:
-    """Seconds for a copy of all files, one after the other, each synced."""
+    """Copy and fsync the files one after another, and return the seconds it took."""
     target.mkdir()
     begun = time.perf_counter()
     for number, path in enumerate(files):

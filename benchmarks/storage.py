@@ -1,9 +1,11 @@
-"""``python -m benchmarks.storage [name …]``: what storage costs on this machine, against peers in the same run.
+"""``python -m benchmarks.storage [name …]`` measures the storage layer on this machine, against peers in the same run.
 
-    BENCH_ROWS=1000000 python -m benchmarks.storage insert get    a million rows instead of ten: two minutes for all claims
+``BENCH_ROWS=1000000 python -m benchmarks.storage insert get`` uses a million rows instead of ten million. At that size
+all claims take two minutes.
 
-Prints a line per figure with its goal, then all figures that have one in a line, then ``N passed, N failed``: figures
-that met or missed their goal; a claim whose answer is wrong or that cannot run has failed, too. Everything is in a temporary directory.
+It prints each measurement with its goal, then one summary line of those that have a goal, then ``N passed, N failed``
+for the goals met and missed. A claim that gives a wrong answer or cannot run also counts as failed. All files are in a
+temporary directory.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ def main() -> int:
                     figures.append(figure)
                     print(figure.line(), flush=True)
             except Exception:
-                # The other claims are still worth their figures.
+                # The other claims are still worth measuring.
                 traceback.print_exc()
                 broken.append(name)
             print(f"  ({time.perf_counter() - started:.0f} s)", flush=True)

@@ -1,4 +1,4 @@
-"""What a shard's files cost: bytes a row, merging, opening, and replaying the log after a crash."""
+"""Measures the costs of a shard's files: bytes per row, merging, opening, and translog replay after a crash."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _MERGE_ROWS = min(ROWS // 2, 2_000_000)
 
 
 def size(bench: Bench) -> Iterator[Figure]:
-    """Bytes a row of hits, after merging, by codec."""
+    """Measure the bytes per row of the hits table after merging, for each codec."""
     table = hits.table(_HITS_ROWS)
     parquet = io.BytesIO()
     pyarrow.parquet.write_table(table, parquet, compression="zstd")
@@ -48,7 +48,7 @@ def size(bench: Bench) -> Iterator[Figure]:
         id_maker = IdMaker(SystemClock())
         watch = Stopwatch()
         for rows in hits.batches(_HITS_ROWS, batch_rows=BATCH_ROWS):
-            # Ids as of a table without a primary key.
+            # Generate ids as for a table without a primary key.
             ids = id_maker.take(rows.num_rows)
             check(
                 not shard.write(WriteBatch(kind="insert", ids=ids, rows=rows, primary_term=1)).failures,
@@ -86,7 +86,7 @@ def _duckdb_bytes(bench: Bench, table: pa.Table) -> int:
 
 
 def merge(bench: Bench) -> Iterator[Figure]:
-    """Segments of 100,000 rows into one."""
+    """Measure merging segments of 100,000 rows into one."""
     shard = bench.open(events("merge"))
     for number, batch in enumerate(event_batches(_MERGE_ROWS)):
         shard.write(batch)
@@ -102,7 +102,7 @@ def merge(bench: Bench) -> Iterator[Figure]:
         peer, total = _arrow_merge(bench)
     after = shard.stats()
     check(len(after.segments) == 1 and after.docs == _MERGE_ROWS, "a merge lost rows")
-    # Both as what the columns and ids are in plain Arrow: our files are smaller.
+    # Both rates count the uncompressed Arrow size of the columns and ids. Our files are smaller.
     yield Figure(
         name=f"merge of {len(before.segments)} segments, {_MERGE_ROWS / 1e6:g} M rows",
         ours=total / took / 1e6,
@@ -116,7 +116,10 @@ def merge(bench: Bench) -> Iterator[Figure]:
 
 
 def _arrow_merge(bench: Bench) -> tuple[float, int]:
-    """Seconds and bytes of Arrow files of the same columns and an id, mapped, joined and written; nothing is indexed."""
+    """Map, concatenate and write Arrow files with the same columns and an id, without any index.
+
+    Return the seconds and the bytes.
+    """
     paths: list[Path] = []
     some: list[pa.RecordBatch] = []
     for number, batch in enumerate(event_batches(_MERGE_ROWS)):
@@ -142,7 +145,7 @@ def _arrow_merge(bench: Bench) -> tuple[float, int]:
 
 
 def reopen(bench: Bench) -> Iterator[Figure]:
-    """Opening a shard whose rows are all in segments, the page cache warm."""
+    """Measure opening a shard whose rows are all in segments, with a warm page cache."""
     shard = bench.big()
     shard.flush()
     rows = shard.row_count()
@@ -160,7 +163,7 @@ def reopen(bench: Bench) -> Iterator[Figure]:
 
 
 def replay(bench: Bench) -> Iterator[Figure]:
-    """Opening a shard after a crash: all of its rows are in the log, in batches, and one by one."""
+    """Measure opening a shard after a crash, with all its rows in the translog, for large and small batches."""
     for name, batch_rows, log_bytes, goal in (
         ("batches of 10,000", BATCH_ROWS, _REPLAY_BYTES, 200.0),
         ("batches of 100", 100, _REPLAY_BYTES // 10, None),
@@ -179,7 +182,8 @@ def replay(bench: Bench) -> Iterator[Figure]:
                 break
         shard.sync()
         written = shard.translog_bytes
-        # A copy of the files is what a crash leaves; closing the shard would flush nothing, but be polite.
+        # Copy the files to get what a crash would leave. Closing the shard would flush nothing, but would be a clean
+        # shutdown.
         left = bench.directory / "left"
         shutil.copytree(bench.directory / "store", left)
         bench.store.remove_shard(definition.uuid, 0)
@@ -192,7 +196,7 @@ def replay(bench: Bench) -> Iterator[Figure]:
 
 
 def _opened(bench: Bench, left: Path, definition: TableDefinition, rows: int) -> float:
-    """Seconds to open what a crash left."""
+    """Return the seconds it takes to open a copy of the files that a crash left."""
     crashed = bench.directory / "crashed"
     shutil.copytree(left, crashed)
     _sync_files(crashed)
@@ -207,7 +211,7 @@ def _opened(bench: Bench, left: Path, definition: TableDefinition, rows: int) ->
 
 
 def _sync_files(directory: Path) -> None:
-    """What a log holds was synced batch by batch: opening it need not wait for the disk to take all of it."""
+    """Fsync all files. A real translog is synced batch by batch, so opening it should not have to wait for that."""
     for path in directory.rglob("*"):
         if path.is_file():
             with path.open("rb") as file:

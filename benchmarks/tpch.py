@@ -1,4 +1,4 @@
-"""The 22 queries of TPC-H at factor 1, with declared keys and prices as doubles in every engine."""
+"""Measures the 22 TPC-H queries at scale factor 1, with declared keys and prices as doubles in every engine."""
 
 from __future__ import annotations
 

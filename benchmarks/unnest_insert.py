@@ -1,4 +1,4 @@
-"""Rows in batches, sent as one array per column and unnested by the server, against PostgreSQL."""
+"""Compares batch inserts with PostgreSQL, where each column is sent as one array that the server unnests."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SELECTED = "INSERT INTO bench_unnest (id, host, value, ts) SELECT " + ", ".join(
 )
 FROM = f"INSERT INTO bench_unnest (id, host, value, ts) SELECT * FROM unnest({ARRAYS})"
 START = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
-#: Turns of both sides write the same rows.
+#: Both servers write the same rows in a turn.
 BATCHES = 40 * TURN_SECONDS
 
 
@@ -54,7 +54,7 @@ def run() -> list[Claim]:
 
 
 def _by_server(first_ids: itertools.count[int]) -> dict[str, itertools.count[int]]:
-    """Where the next turn of each side begins: both write the same ids."""
+    """Return a counter of first ids for each server's turns, so that both write the same ids."""
     first = next(first_ids)
     return {name: itertools.count(first, 1_000_000) for name in ("cratepy", "PostgreSQL")}
 
@@ -89,7 +89,7 @@ async def load(server: Server, statement: str, *, rows: int, clients: int, first
 
 
 def columns(first: int, rows: int) -> tuple[list[Any], ...]:
-    """So many rows from this id on, an array per column."""
+    """Return ``rows`` rows starting at id ``first``, as one list per column."""
     ids = range(first, first + rows)
     return (
         list(ids),

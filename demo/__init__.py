@@ -1,4 +1,4 @@
-"""The demo: three nodes on loopback, the New York flights of 2013, a tour of queries over both protocols.
+"""The demo: three nodes on loopback, the New York flights of 2013, and a tour of queries over both protocols.
 
-Also used by tests and benchmarks, which need the same processes and the same data.
+Tests and benchmarks also use it, because they need the same processes and data.
 """

@@ -1,4 +1,4 @@
-"""Compare answers of two databases: as multisets unless the order matters, floats to 1e-9."""
+"""Compares the results of two databases: as multisets unless the order matters, and floats to a relative 1e-9."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ Row = tuple[Any, ...]
 
 
 def normal(value: Any) -> Any:
-    """A value in the form all protocols and DuckDB are compared in: timestamps are ms since the epoch."""
+    """Normalize a value so that all protocols and DuckDB can be compared.
+
+    Timestamps become milliseconds since the epoch.
+    """
     if isinstance(value, datetime.datetime):
         if value.tzinfo is None:
             value = value.replace(tzinfo=datetime.UTC)
@@ -27,7 +30,7 @@ def normal(value: Any) -> Any:
 
 
 def same(left: Any, right: Any) -> bool:
-    """Whether two values are the same answer."""
+    """Return True if two values are equal after normalization, allowing for rounding errors."""
     left, right = normal(left), normal(right)
     if isinstance(left, list) and isinstance(right, list):
         return len(left) == len(right) and all(map(same, left, right))
@@ -39,7 +42,7 @@ def same(left: Any, right: Any) -> bool:
 
 
 def difference(ours: Sequence[Row], theirs: Sequence[Row], *, is_ordered: bool) -> str | None:
-    """None if the answers are the same, else what differs first."""
+    """Return a description of the first difference between two results, or None if they are equal."""
     if len(ours) != len(theirs):
         return f"{len(ours)} rows instead of {len(theirs)}"
     left = [tuple(row) for row in ours]

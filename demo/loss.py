@@ -1,4 +1,6 @@
-"""A node of the demo is killed while clients ask and write; the answers go on, and nothing is lost."""
+"""Kills a node of the demo while a client reads and writes, and checks that statements keep working and
+no row is lost.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ _ASKED = "SELECT carrier, count(*) FROM flights GROUP BY carrier ORDER BY 2 DESC
 
 
 class _Client(threading.Thread):
-    """Asks and writes without pause, and notes what it was told."""
+    """A thread that queries and inserts continuously, and records the results and errors."""
 
     def __init__(self, node: Node) -> None:
         super().__init__()
@@ -39,7 +41,7 @@ class _Client(threading.Thread):
 
 
 def kill_a_node(cluster: Cluster) -> tuple[int, int]:
-    """Returns (what went on as it should, what did not)."""
+    """Kill and restart one node under load. Return the numbers of passed and failed checks."""
     first, *_, victim = cluster.nodes
     first.sql("CREATE TABLE visits (id INTEGER PRIMARY KEY) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 1)")
     first.sql("ALTER TABLE flights SET (number_of_replicas = 1)")

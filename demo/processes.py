@@ -1,4 +1,4 @@
-"""Start node processes on free loopback ports, wait until they answer, stop them by their own pids."""
+"""Starts node processes on free loopback ports, waits until they respond, and stops them by their pids."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
-#: Of all nodes of a cluster; a machine that is busy with other things takes seconds to start one.
+#: The time allowed for a cluster's nodes to start. A busy machine takes seconds for each.
 START_TIMEOUT_S: Final = 120.0
 STOP_TIMEOUT_S: Final = 10.0
 
@@ -65,7 +65,7 @@ class Node:
     settings: tuple[str, ...]
     process: subprocess.Popen[bytes] | None = None
     host: str = "127.0.0.1"
-    #: Put before the command, to run it somewhere else: ``ip netns exec …``.
+    #: A command prefix that runs the node somewhere else, such as ``ip netns exec …``.
     prefix: tuple[str, ...] = ()
 
     @property
@@ -81,7 +81,7 @@ class Node:
         return f"postgresql://crate@{self.host}:{self.psql_port}/doc"
 
     def start(self) -> None:
-        """Start the process; does not wait."""
+        """Start the process without waiting for it to be ready."""
         self.data.mkdir(parents=True, exist_ok=True)
         command = [*self.prefix, sys.executable, "-m", "cratepy", "start", "--data", str(self.data)]
         for setting in self.settings:
@@ -98,7 +98,7 @@ class Node:
         timeout_s: float = 60.0,
         **fields: Any,
     ) -> Any:
-        """The decoded reply of ``POST /_sql``. Raises SqlError."""
+        """Send a statement to ``POST /_sql`` and return the decoded reply. Raises SqlError."""
         body: dict[str, Any] = {"stmt": statement, **fields}
         if args is not None:
             body["args"] = list(args)
@@ -115,7 +115,7 @@ class Node:
             raise SqlError(error.code, found["code"], found["message"]) from None
 
     def is_ready(self) -> bool:
-        """Whether the node has joined and answers."""
+        """Return True if the node has joined the cluster and answers queries."""
         try:
             self.sql("SELECT 1", timeout_s=2.0)
         except (OSError, SqlError, ValueError):
@@ -123,11 +123,11 @@ class Node:
         return True
 
     def kill(self) -> None:
-        """kill -9, as a crash."""
+        """Simulate a crash with SIGKILL."""
         self._signal(signal.SIGKILL)
 
     def stop(self) -> int | None:
-        """SIGTERM; SIGKILL if that takes too long. Returns the exit status."""
+        """Stop the node with SIGTERM, or SIGKILL if that takes too long. Return its exit status."""
         return self._signal(signal.SIGTERM)
 
     def _signal(self, number: int) -> int | None:
@@ -146,7 +146,7 @@ class Node:
 
 @dataclass
 class Cluster:
-    """Some nodes that form a cluster; a context manager that leaves nothing running."""
+    """A cluster of node processes. As a context manager, it starts them and always stops them."""
 
     directory: Path
     size: int = 3
@@ -194,12 +194,12 @@ class Cluster:
         self.stop()
 
     def wait_ready(self, nodes: Sequence[Node] | None = None) -> None:
-        """Wait until the nodes (all running ones) answer and know each other."""
+        """Wait until the given nodes (by default all running ones) answer queries and know each other."""
         running = [node for node in (nodes or self.nodes) if node.process is not None]
         expected = sum(1 for node in self.nodes if node.process is not None)
         for node in running:
             for _ in polls(START_TIMEOUT_S):
-                # Of all nodes: the others wait in vain for one that has ended.
+                # Check every node, because the others would wait forever for one that has exited.
                 for one in self.nodes:
                     if one.process is not None and one.process.poll() is not None:
                         raise RuntimeError(f"{one.name} ended with {one.process.returncode}:\n{tail(one.log)}")
@@ -216,7 +216,7 @@ class Cluster:
             node.stop()
 
     def master(self) -> Node:
-        """The node that is master now."""
+        """Return the current master."""
         for node in self.nodes:
             if node.process is not None and node.is_ready():
                 rows = node.sql("SELECT n.name FROM sys.nodes n, sys.cluster c WHERE n.id = c.master_node")["rows"]
@@ -226,7 +226,7 @@ class Cluster:
 
 
 def polls(timeout_s: float, *, interval_s: float = 0.02) -> Iterator[None]:
-    """Yield until the time is over: the loop of everything that waits for another process."""
+    """Yield at intervals until the timeout has passed. Use it as the loop when waiting for another process."""
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         yield
@@ -234,7 +234,7 @@ def polls(timeout_s: float, *, interval_s: float = 0.02) -> Iterator[None]:
 
 
 def tail(path: Path, lines: int = 30) -> str:
-    """The last lines of a log, for error messages."""
+    """Return the last lines of a log, for error messages."""
     try:
         return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
     except OSError as error:

@@ -1,4 +1,4 @@
-"""The tour: queries a newcomer would ask, with the DuckDB text where the dialects differ."""
+"""Lists the demo's queries, which a newcomer might ask, with the DuckDB version where the dialects differ."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 @dataclass(frozen=True)
 class Stop:
-    """One query. ``is_ordered`` says that the order of the rows is part of the answer."""
+    """One query of the tour. ``is_ordered`` is True if the order of the rows is part of the result."""
 
     title: str
     sql: str

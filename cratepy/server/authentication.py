@@ -1,11 +1,10 @@
-"""Who a client is: rules, passwords, and how long those wait who do not know them.
+"""Authenticates clients with the method that the rules of :mod:`cratepy.server.host_based` select.
 
-In: what a client claims. Out: the name of the session's user, or Unauthorized. The rules of :mod:`cratepy.server.host_based` say by which method. PostgreSQL's clients
-prove by SCRAM-SHA-256 that they know their password, HTTP's send it. A user who does not exist is asked and refused as one whose password is wrong:
-with the same words, after the same work.
+PostgreSQL clients prove their password with SCRAM-SHA-256, and HTTP clients send it. An unknown user is challenged and
+rejected exactly like a user with a wrong password, with the same message and after the same work.
 
-Each failure makes the next answer to the same user from the same address later, for at most a few seconds: guessing is slow, and nobody is
-locked out by others.
+Each failure delays the next rejection of the same user from the same address, by a few seconds at most. That slows down
+guessing without letting an attacker lock a user out.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class _Failures:
 
 
 class Authenticator:
-    """See the module. ``rules`` None: everybody who exists is trusted."""
+    """Checks the credentials of a node's clients. If ``rules`` is None, every existing user is trusted."""
 
     def __init__(
         self,
@@ -62,22 +61,26 @@ class Authenticator:
         self._clock = clock
         self._rules = rules
         self._cluster_uuid = cluster_uuid
-        #: Who an HTTP request without credentials is from.
+        #: The user of an HTTP request without credentials.
         self.http_default_user = http_default_user
-        #: The names of this node under which a browser is trusted.
+        #: The host names of this node under which a browser is trusted.
         self._own_hosts = ("localhost", "*.localhost", *(host.lower().removesuffix(".") for host in own_hosts))
         self.refused_logins = RefusedLogins(clock)
         self._tokens = TokenChecker(roles=roles, clock=clock, cluster_uuid=cluster_uuid, outside=outside or Outside())
         self._failures: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
-        #: Keyed digests of passwords that were right, with their verifiers: a client that connects for each request pays once.
+        #: Keyed digests of verified passwords, with their verifiers, so that a client that reconnects for each request
+        #: pays for the hashing once.
         self._proven: OrderedDict[bytes, str] = OrderedDict()
         self._key = secrets.token_bytes(32)
-        #: How many worker threads are for those who want to log in: they must not keep statements waiting.
+        #: Logins have their own thread limits, so that they cannot delay statements.
         self._checks = trio.CapacityLimiter(limits.PASSWORD_CHECKS_MAX)
         self._lookups = trio.CapacityLimiter(limits.RESOLVER_LOOKUPS_MAX)
 
     async def method(self, client: Client) -> str:
-        """How the client has to prove who it is. Raises Unauthorized: not at all."""
+        """Return the authentication method of the first rule that matches the client.
+
+        Raises Unauthorized if no rule matches.
+        """
         if self._rules is None:
             return "trust"
         for rule in self._rules:
@@ -96,7 +99,8 @@ class Authenticator:
         )
 
     def trusts_browser_at(self, host: str) -> bool:
-        """Return whether the method ``trust`` applies to a browser that asks for this host; "" is no browser.
+        """Return True if the method ``trust`` applies to a browser that requests this host. An empty host means a
+        client that is not a browser.
 
         The owner of any other name can point it at this node (DNS rebinding), and a page of that name would then be
         trusted like the person who opened it. An IP address cannot be pointed elsewhere.
@@ -110,7 +114,7 @@ class Authenticator:
         return True
 
     async def trust(self, client: Client) -> str:
-        """The user, who need prove nothing. Raises Unauthorized if there is none of that name."""
+        """Return the client's user name without checking credentials. Raises Unauthorized if there is no such user."""
         if client.user == SUPERUSER:
             return client.user
         role = self._roles().get(client.user)
@@ -119,7 +123,10 @@ class Authenticator:
         return client.user
 
     async def check_certificate(self, client: Client, name: str | None) -> str:
-        """The user, if that is the name in the certificate that the client has proven. Raises Unauthorized."""
+        """Return the client's user name if it equals ``name``, the name in its verified certificate.
+
+        Raises Unauthorized otherwise.
+        """
         if name is None or name != client.user:
             raise await self._refused(client)
         return await self.trust(client)
@@ -127,7 +134,10 @@ class Authenticator:
     async def check_token(
         self, token: str, address: str, *, is_encrypted: bool, browser_host: str = ""
     ) -> tuple[str, float]:
-        """The user of a token, and for how many seconds it is good. Raises Unauthorized."""
+        """Authenticate a bearer token.
+
+        Return its user and the number of seconds for which it remains valid. Raises Unauthorized.
+        """
         role = self._tokens.claimed_user(token)
         client = Client(user=role.name, address=address, protocol="http", is_encrypted=is_encrypted)
         match await self.method(client):
@@ -139,7 +149,7 @@ class Authenticator:
                 raise Unauthorized(f'User "{role.name}" has to log in by {method}, not by a token')
 
     async def check_password(self, client: Client, password: str | None) -> str:
-        """The user, if that is his password. Raises Unauthorized."""
+        """Return the client's user name if the password is correct. Raises Unauthorized otherwise."""
         text, verifier = self._verifier(client.user)
         proof = hmac.digest(self._key, f"{client.user}\0{password}".encode("utf-8", "surrogatepass"), "sha256")
         if text is not None and self._proven.get(proof) == text:
@@ -156,20 +166,22 @@ class Authenticator:
         return client.user
 
     def exchange(self, client: Client, binding: bytes | None) -> ScramServer:
-        """A conversation in which the client proves that it knows its password; nobody can who has none."""
+        """Start a SCRAM exchange for the client. It always fails for a user who does not exist or has no password."""
         return ScramServer(self._verifier(client.user)[1], secrets.token_urlsafe(_NONCE_BYTES), binding)
 
     async def end_exchange(self, client: Client, *, is_proven: bool) -> str:
-        """The user. Raises Unauthorized."""
+        """Finish a SCRAM exchange: return the client's user name if ``is_proven``, and raise Unauthorized otherwise."""
         if not is_proven:
             raise await self._refused(client)
         self._failures.pop((client.user, client.address), None)
         return client.user
 
     def _verifier(self, user: str) -> tuple[str | None, Verifier]:
-        """What the password is checked with, as it is stored; None, and something that nothing passes, if the user has none.
+        """Return the user's password verifier, as stored text and parsed. For a user without one, return None and a
+        dummy that no password matches.
 
-        The salt of somebody who does not exist must be the same each time, as it is of others.
+        The dummy's salt is the same on every attempt, like a real user's, so that it does not reveal that the user is
+        unknown.
         """
         role = self._roles().get(user)
         if role is not None and role.is_user and role.password is not None:
@@ -178,7 +190,9 @@ class Authenticator:
         return None, Verifier(salt, secrets.token_bytes(32), secrets.token_bytes(32), limits.PASSWORD_ITERATIONS)
 
     async def _refused(self, client: Client) -> Unauthorized:
-        """What to raise, after a while that grows with the failures before."""
+        """Record a failed login and return the error to raise, after a delay that grows with the number of recent
+        failures.
+        """
         now = self._clock.monotonic()
         key = (client.user, client.address)
         failures = self._failures.pop(key, None)

@@ -1,7 +1,8 @@
-"""``/_blobs/<table>/<sha1>``: PUT, GET, HEAD and DELETE, with CrateDB's statuses.
+"""Serves PUT, GET, HEAD and DELETE on ``/_blobs/<table>/<sha1>``, with CrateDB's status codes.
 
-A blob is a head row, whose ``part`` is empty and whose ``content`` names an upload, and the rows ``<upload>/<offset>`` with its bytes in base64.
-The head is written last and deleted first, so a blob is whole or not there, whatever runs beside it.
+A blob is stored as a head row and chunk rows. The head has an empty ``part``, and its ``content`` is an upload id. Each
+chunk row ``<upload>/<offset>`` holds bytes in base64. The head is written last and deleted first, so concurrent
+requests see either the whole blob or none of it.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from cratepy.sql.analyze.catalog import CatalogView
 
 BLOB_PATH: Final = re.compile(r"/_blobs/([^/]+)/([0-9a-f]{40})")
 _RANGE: Final = re.compile(r"bytes=(\d{1,18})-(\d{0,18})")
-#: A blob never changes. A browser is not to take it for a page of this site.
+#: A blob never changes, so it may be cached. The sandbox keeps a browser from treating it as a page of this site.
 _HEADERS: Final = (
     "accept-ranges: bytes\r\nexpires: Thu, 31 Dec 2037 23:59:59 GMT\r\ncache-control: max-age=315360000\r\n"
     "content-security-policy: sandbox\r\n"
@@ -35,7 +36,10 @@ _HEADERS: Final = (
 
 
 async def answer_blob(services: SessionServices, user: str, request: Request, extra: str) -> bytes:
-    """The whole reply."""
+    """Handle a blob request as ``user`` and return the complete HTTP response.
+
+    ``extra`` holds additional header lines.
+    """
     table, digest = request.path.split("/")[2:]
     catalog = CatalogView(services.cluster.state, (), user)
     session = Session(services, user=user, aborts_transactions=False, protocol="blob")
@@ -58,11 +62,14 @@ async def answer_blob(services: SessionServices, user: str, request: Request, ex
 
 
 class _Blob:
+    """The operations on one blob, implemented as SQL statements on its table."""
+
     def __init__(self, session: Session, table: TableDefinition, digest: str) -> None:
         self._session, self._digest = session, digest
         self._table = quoted_name(BLOB_SCHEMA, table.name.name)
 
     async def put(self, data: bytes) -> int:
+        """Store the blob and return the HTTP status: 201, 409 if it exists, or 400 if the digest does not match."""
         if (await trio.to_thread.run_sync(hashlib.sha1, data)).hexdigest() != self._digest:
             return 400
         if await self._row(""):
@@ -112,6 +119,7 @@ class _Blob:
             await self._run(f"DELETE FROM {self._table} WHERE digest = $1 AND part = $2", f"{upload}/{start}")
 
     async def _row(self, part: str) -> tuple[Any, ...] | None:
+        """Return (size, content) of one of the blob's rows, or None. The empty ``part`` is the head row."""
         rows = await all_rows(
             await self._run(f"SELECT size, content FROM {self._table} WHERE digest = $1 AND part = $2", part)
         )

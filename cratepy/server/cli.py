@@ -1,7 +1,9 @@
-"""The command line: ``cratepy start`` runs one node in the foreground, ``cratepy node`` repairs a stopped one; the others are in ``commands``.
+"""The ``cratepy`` command: parses the command line and runs its subcommand. Start reading at :func:`main`.
 
-``-C key=value`` (or ``-Ckey=value``) may be given many times and overrides ``crate.yml``. Exit status 0 after SIGTERM or
-SIGINT, 1 if the node could not start or had to stop, 2 for a wrong command line.
+``cratepy start`` runs one node in the foreground and ``cratepy node`` repairs a stopped one. ``shell``, ``wait`` and
+``config`` are in ``commands``. ``-C key=value`` (or ``-Ckey=value``) may be repeated and overrides ``crate.yml``. The
+exit status is 0 after SIGTERM or SIGINT, 1 if the node could not start or had to stop, and 2 for an invalid command
+line.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ _FIRST_STEPS = """first steps:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line; returns the exit status."""
+    """Run the ``cratepy`` command and return its exit status."""
     parser = _parser()
     parsed = parser.parse_args(arguments)
     if parsed.command == "start":
@@ -69,8 +71,8 @@ def _parser() -> argparse.ArgumentParser:
     start.add_argument("--data", type=Path, metavar="DIR", help="data directory (setting path.data; default ./data)")
     start.add_argument("--config", type=Path, metavar="FILE", help="settings file (crate.yml)")
     shell = commands.add_parser("shell", help="send SQL to a node")
-    shell.add_argument("-c", dest="script", metavar="SQL", help="run this and end")
-    shell.add_argument("--json", action="store_true", help="print each answer as a line of JSON")
+    shell.add_argument("-c", dest="script", metavar="SQL", help="run this SQL and exit")
+    shell.add_argument("--json", action="store_true", help="print each result as a line of JSON")
     wait = commands.add_parser("wait", help="wait until a node is ready and all shards have their copies")
     wait.add_argument(
         "level", nargs="?", default="green", choices=("joined", "master", "primaries", "green"), help="default: green"
@@ -97,6 +99,7 @@ def _list_settings(word: str) -> int:
 
 
 def _as_client(parsed: argparse.Namespace) -> int:
+    """Run the ``shell`` or ``wait`` command against a running node, and return the exit status."""
     from cratepy.server.commands.client import NodeClient, RequestFailed
     from cratepy.server.commands.shell import run_shell
     from cratepy.server.commands.waiting import wait_until_ready
@@ -116,6 +119,7 @@ def _as_client(parsed: argparse.Namespace) -> int:
 
 
 def _start(parsed: argparse.Namespace) -> int:
+    """Load the configuration and run a node until it stops. Return the exit status."""
     try:
         config = load_config(parsed.settings, file=parsed.config, data=parsed.data)
     except CrateError as error:
@@ -127,16 +131,16 @@ def _start(parsed: argparse.Namespace) -> int:
     configure_logging(
         node_name, level=logging.DEBUG if parsed.verbose else logging.INFO, is_json=config.log_format == "json"
     )
-    faulthandler.enable()  # if the system ends the process, for a file that was cut, say, its last words tell where it was
-    # Nothing here multiplies matrices: threads of numpy's for it would compute beside the imports, and take memory.
+    faulthandler.enable()  # print a traceback on a fatal signal, such as one caused by a truncated file
+    # Nothing here multiplies matrices. NumPy's BLAS threads would compete with the imports and use memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     if machine.memory_bytes(limit=config.memory_limit) <= limits.TIGHT_MEMORY_BYTES:
         os.environ.setdefault(
             "MIMALLOC_PURGE_DELAY", "0"
         )  # Read by Arrow's and the engine's allocators when they are loaded.
-    gc.disable()  # nothing that imports make is garbage; to look for it is a tenth of their time
+    gc.disable()  # imports create no garbage, and collecting takes a tenth of their time
     from cratepy.functions.result_sizes import NODE_MEMORY
-    from cratepy.server.node import run_node  # takes longer than the refusal of a wrong option should
+    from cratepy.server.node import run_node  # imported late, so that an invalid option is rejected quickly
 
     NODE_MEMORY.limit_bytes = machine.memory_bytes(limit=config.memory_limit)
     gc.freeze()

@@ -1,7 +1,7 @@
-"""The ports that a node listens on for clients: on the address of its settings, and on loopback.
+"""Opens the ports on which a node listens for clients, on the configured address and on loopback.
 
-In: the settings. Out: listening sockets. ``crate`` is trusted on loopback only, so a node that is given another address listens there, too:
-who administers it needs no password, and the first user can be made.
+The user ``crate`` is trusted only on loopback. A node with another address therefore listens there too, so that a local
+administrator needs no password and can create the first user.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ log = logging.getLogger("cratepy.node")
 
 
 class StartError(CrateError):
-    """The node cannot start; the message says what to change."""
+    """The node cannot start. The message says what to change."""
 
     label = "StartException"
 
 
 @dataclass(frozen=True, slots=True)
 class ClientPort:
-    """One port on one or two addresses. The first is that of the settings."""
+    """The listening sockets of one port, on one or two addresses. The first has the configured address."""
 
     listeners: tuple[socket.socket, ...]
 
@@ -44,7 +44,7 @@ class ClientPort:
 
 @dataclass(frozen=True, slots=True)
 class ClientPorts:
-    """``psql`` is None if that protocol is switched off."""
+    """A node's HTTP and PostgreSQL ports. ``psql`` is None if that protocol is disabled."""
 
     http: ClientPort
     psql: ClientPort | None
@@ -56,7 +56,7 @@ class ClientPorts:
 
 @contextlib.contextmanager
 def open_client_ports(config: NodeConfig) -> Iterator[ClientPorts]:
-    """All that clients can connect to; closed at the end. Raises StartError."""
+    """Open the client ports for the duration of the ``with`` block. Raises StartError."""
     host = config.network_bind_host or config.network_host
     with contextlib.ExitStack() as stack:
 
@@ -71,6 +71,10 @@ def open_client_ports(config: NodeConfig) -> Iterator[ClientPorts]:
 
 
 def _listen(setting: str, host: str, ports: PortRange, *, is_shared: bool) -> ClientPort:
+    """Listen on the first free port of the range, and also on loopback if ``host`` does not cover it.
+
+    Raises StartError.
+    """
     try:
         first = listen_on(host, range(ports.first, ports.last + 1), is_shared=is_shared)
     except OSError as error:
@@ -83,5 +87,5 @@ def _listen(setting: str, host: str, ports: PortRange, *, is_shared: bool) -> Cl
         return ClientPort((first, listen_on("127.0.0.1", [number], is_shared=is_shared)))
     except OSError as error:
         reason = error.strerror or error
-        log.info("this machine's clients reach port %d at %s only, not at 127.0.0.1: %s", number, address, reason)
+        log.info("local clients can reach port %d only at %s, not at 127.0.0.1: %s", number, address, reason)
         return ClientPort((first,))

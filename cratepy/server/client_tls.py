@@ -1,7 +1,7 @@
-"""TLS for clients: the certificate of both ports, read again when its files change.
+"""Loads the TLS certificate of both client ports from PEM or PKCS12 files, and reloads it when the files change.
 
-In: the settings ``ssl.http.*``, ``ssl.psql.*`` and files in PEM or PKCS12. Out: a context for each protocol. New connections use the newest certificate that could
-be read; a wrong file is logged, and the one before stays. TLS 1.2 and newer.
+TLS is enabled by ``ssl.http.*`` and ``ssl.psql.*``, and needs version 1.2 or newer. New connections use the newest
+certificate that could be loaded. An invalid file is logged and the previous certificate stays in use.
 """
 
 from __future__ import annotations
@@ -20,28 +20,32 @@ from cratepy.records import dataclass
 
 log = logging.getLogger("cratepy.node")
 
-#: What clients and servers call the protocols when they agree on one.
+#: The ALPN name of each protocol.
 _PROTOCOLS: Final = {"psql": "postgresql", "http": "http/1.1"}
 
 
 class TlsError(CrateError):
-    """The files cannot be used; refuses the start of the node."""
+    """The certificate files cannot be used. At startup, this prevents the node from starting."""
 
     code, sqlstate, label = 4000, "22023", "SettingsException"
 
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """``chain`` is PEM: certificate, those between it and the authority, and the key. ``authority``: who signs clients' certificates."""
+    """A loaded server certificate.
+
+    ``chain`` holds the certificate, its intermediates and its key, in PEM. ``authority`` holds the CA that signs client
+    certificates.
+    """
 
     chain: bytes
     authority: str
-    #: The hash that SCRAM binds a login to (``tls-server-end-point``).
+    #: The hash for SCRAM channel binding (``tls-server-end-point``).
     binding: bytes
 
 
 def read_certificate(config: NodeConfig) -> Certificate:
-    """From the files of the settings. Raises TlsError."""
+    """Read and validate the certificate files that the settings name. Raises TlsError."""
     try:
         if config.ssl_keystore is not None:
             chain = _pkcs12(config.ssl_keystore, config.ssl_keystore_password)
@@ -61,13 +65,14 @@ def read_certificate(config: NodeConfig) -> Certificate:
 
 
 def _pkcs12(path: Path, password: str) -> bytes:
+    """Return the certificates and the private key of a PKCS12 keystore as PEM."""
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.serialization.pkcs12 import load_pkcs12
 
     data = path.read_bytes()
     if data.startswith(b"\xfe\xed\xfe\xed"):
         raise TlsError(
-            f"{path} is a JKS keystore: make a PKCS12 of it with keytool -importkeystore -deststoretype pkcs12"
+            f"{path} is a JKS keystore: convert it to PKCS12 with keytool -importkeystore -deststoretype pkcs12"
         )
     found = load_pkcs12(data, password.encode() or None)
     if found.cert is None or found.key is None:
@@ -79,7 +84,10 @@ def _pkcs12(path: Path, password: str) -> bytes:
 
 
 def _binding(chain: bytes) -> bytes:
-    """RFC 5929 §4.1: the certificate under the hash it was signed with, or SHA-256 where that one is weak or unknown."""
+    """Return the certificate's channel binding hash (RFC 5929 §4.1).
+
+    It uses the signature's hash algorithm, or SHA-256 if that is weak or unknown.
+    """
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
 
@@ -97,23 +105,23 @@ def _context(certificate: Certificate, protocol: str) -> ssl.SSLContext:
         context.load_cert_chain(path)
     if certificate.authority:
         context.load_verify_locations(cadata=certificate.authority)
-        context.verify_mode = ssl.CERT_OPTIONAL  # a client may prove by one who it is
+        context.verify_mode = ssl.CERT_OPTIONAL  # a client may authenticate with a certificate
     return context
 
 
 @dataclass(frozen=True, slots=True)
 class ClientTls:
-    """What a listener needs for one connection."""
+    """The TLS context and the channel binding hash for a new connection."""
 
     context: ssl.SSLContext
     binding: bytes
 
 
 class ClientCertificates:
-    """The certificate of a node for its clients."""
+    """Holds the node's current TLS contexts for clients, and reloads them when the certificate files change."""
 
     def __init__(self, config: NodeConfig) -> None:
-        """Raises TlsError."""
+        """Load the certificate. Raises TlsError."""
         self._config = config
         self._files = [
             file
@@ -124,11 +132,11 @@ class ClientCertificates:
         self._made = self._contexts()
 
     def for_protocol(self, protocol: str) -> ClientTls:
-        """``http`` or ``psql``."""
+        """Return the current TLS configuration for the protocol ``http`` or ``psql``."""
         return self._made[protocol]
 
     async def watch(self) -> None:
-        """Look whether the files have changed, until cancelled."""
+        """Poll the certificate files and reload them when they change, until cancelled."""
         while True:
             await trio.sleep(self._config.ssl_resource_poll_interval_s)
             seen = await trio.to_thread.run_sync(self._changes)
@@ -138,14 +146,14 @@ class ClientCertificates:
             try:
                 self._made = await trio.to_thread.run_sync(self._contexts)
             except TlsError as error:
-                log.error("%s; clients get the one before", error.message)
+                log.error("%s; the previous certificate stays in use", error.message)
             else:
-                log.info("the certificate for clients was read again")
+                log.info("reloaded the certificate for clients")
 
     def _contexts(self) -> dict[str, ClientTls]:
         certificate = read_certificate(self._config)
         return {protocol: ClientTls(_context(certificate, protocol), certificate.binding) for protocol in _PROTOCOLS}
 
     def _changes(self) -> list[int]:
-        """When each file was written last; 0 for one that is not there."""
+        """Return the modification time of each certificate file, or 0 for a missing file."""
         return [file.stat().st_mtime_ns if file.exists() else 0 for file in self._files]

@@ -1,9 +1,9 @@
-"""Texts → compiled statements, with the node's cache in front of the compiler.
+"""Compiles SQL text to statements, through the node's plan cache.
 
-In: a statement's text, its parameter types, the session's view. Out: one CompiledStatement. A hit costs a dictionary
-look-up; the key holds everything a plan depends on besides the cluster state and the sizes of tables, whose versions are
-checked. A statement is compiled on the event loop only while that is quick; otherwise it is compiled on a worker thread,
-where it can be cancelled. Shared by all sessions of a node; used on the event loop only.
+A cache hit costs one dictionary lookup. The key holds everything that a plan depends on except the cluster state and
+the table sizes, whose versions are checked separately. A statement is compiled on the event loop only if that is quick.
+Otherwise it is compiled on a worker thread, where it can be cancelled. All sessions of a node share one compiler, and
+use it only on the event loop.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _T = TypeVar("_T")
 
 
 class ClusterView(Protocol):
-    """The part of ``cluster.service.ClusterService`` that sessions read."""
+    """The subset of ``cluster.service.ClusterService`` that sessions read."""
 
     @property
     def node_id(self) -> str: ...
@@ -45,8 +45,10 @@ class ClusterView(Protocol):
 
 
 class RowEstimates(Protocol):
-    """``execution.upkeep.row_counts.RowCounts``: ``rows`` by table uuid; plans made before ``version`` grew had other orders of
-    magnitude, or other busy nodes, to go by."""
+    """The interface of ``execution.upkeep.row_counts.RowCounts``: row counts by table uuid, and the busy nodes.
+
+    When ``version`` increases, earlier plans are based on outdated counts or busy nodes.
+    """
 
     @property
     def version(self) -> int: ...
@@ -57,7 +59,7 @@ class RowEstimates(Protocol):
 
 
 class CompileText(Protocol):
-    """``sql.compiler.compile_text``."""
+    """The signature of ``sql.compiler.compile_text``."""
 
     def __call__(
         self,
@@ -76,13 +78,16 @@ class CompileText(Protocol):
 
 
 class OffLoop(Protocol):
-    """Runs ``work``, which compiles ``text``, through :meth:`Compiler.run_on_thread`. A session makes a job of it."""
+    """A callback that runs ``work``, which compiles ``text``, through :meth:`Compiler.run_on_thread`.
+
+    A session registers this as a job.
+    """
 
     def __call__(self, text: str, work: Callable[[], _T], /) -> Awaitable[_T]: ...
 
 
 class Compiler:
-    """The compiler of one node, and its cache: text, parameter types and view → plan, least recently used first out."""
+    """A node's compiler, with an LRU plan cache keyed by SQL text, parameter types and session view."""
 
     def __init__(
         self,
@@ -107,7 +112,7 @@ class Compiler:
         self._cache: OrderedDict[tuple[Any, ...], CompiledStatement] = OrderedDict()
         self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
         self._reads = KeysInTexts(entries_max)
-        #: (cluster state, its master, row counts)
+        #: The cluster state version, master id and row counts version for which the cache is valid.
         self._cache_version: tuple[int, str | None, int] = (-1, None, -1)
 
     async def compile(
@@ -120,10 +125,10 @@ class Compiler:
         origin: tuple[str, int] | None = None,
         off_loop: OffLoop | None = None,
     ) -> CompiledStatement:
-        """One statement, neither blank nor several. Raises the compiler's CrateErrors.
+        """Compile text that holds exactly one statement, or return its cached plan. Raises the compiler's CrateErrors.
 
-        ``origin`` is the whole text and the offset of this statement in it: places in error messages are those of the
-        whole text.
+        ``origin`` is the script that the statement was cut from and its offset there. Positions in error messages then
+        refer to the script.
         """
         if not self._cluster.is_joined:
             raise NotJoined("node has not joined the cluster yet")
@@ -133,7 +138,7 @@ class Compiler:
                 "Try replacing inline values with parameter placeholders (`?`)"
             )
         state = self._cluster.state
-        # Without a master a plan reads from fewer nodes; the version of the state is the same.
+        # Without a master a plan reads from fewer nodes, although the state's version is the same.
         version = (state.version, state.master_id, 0 if self._row_counts is None else self._row_counts.version)
         if version != self._cache_version:
             self._cache.clear()
@@ -164,7 +169,9 @@ class Compiler:
         return compiled
 
     async def check_syntax(self, text: str, off_loop: OffLoop) -> None:
-        """Raise ParsingError if any statement of the text does not parse; several statements fail before the first runs."""
+        """Raise ParsingError if any statement of the text does not parse, so that a script fails before its first
+        statement runs.
+        """
         if (check := self._check_syntax) is not None:
             await self.run(text, lambda: check(text), off_loop)
 
@@ -196,6 +203,8 @@ class Compiler:
         state: ClusterState,
         off_loop: OffLoop | None,
     ) -> CompiledStatement:
+        """Compile one statement without the cache. Raises ParsingError if the text does not hold exactly one."""
+
         def run() -> list[CompiledStatement]:
             return self._compile_text(
                 text,
@@ -217,7 +226,9 @@ class Compiler:
 
 
 def _shift(error: CrateError, whole: str, offset: int) -> None:
-    """Turn ``line L:C`` of a statement into the place in the text it was cut out of."""
+    """Adjust an error's position from a single statement to the script ``whole``, in which the statement starts at
+    ``offset``.
+    """
     match = _PLACE.match(error.message)
     if match is not None:
         line, column = int(match.group(1)), int(match.group(2))

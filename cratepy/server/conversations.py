@@ -1,7 +1,7 @@
-"""The open connections of a listener, and how they end when the node stops: idle ones at once, the others after what they run.
+"""Tracks the open connections of a listener and closes them gracefully when the node stops.
 
-In: connections that say whether they run something. Out: their cancellation, and the news that all have ended. What is being run gets its
-answer, so clients of a node that is stopped lose nothing and need only go on with another one.
+Idle connections are closed immediately, and the others after their current request is answered. So clients of a
+stopping node lose nothing, and only need to reconnect to another node.
 """
 
 from __future__ import annotations
@@ -14,25 +14,28 @@ import trio
 
 
 class Conversation(Protocol):
-    """A connection after its greeting."""
+    """A client connection that has completed its handshake."""
 
     @property
     def is_running(self) -> bool:
-        """Whether the client waits for an answer."""
+        """True while the client is waiting for a response."""
 
 
 class Conversations:
-    """See the module. On the event loop."""
+    """The registry of a listener's open connections. Use only on the event loop."""
 
     def __init__(self) -> None:
-        #: The node stops: whoever has answered ends the connection.
+        #: True once the node is stopping. A connection then closes after its current response.
         self.is_stopping = False
         self._scopes: dict[int, tuple[Conversation, trio.CancelScope]] = {}
         self._one_ended = trio.Event()
 
     @contextmanager
     def open(self, conversation: Conversation) -> Iterator[trio.CancelScope]:
-        """Counts the conversation until all is said; the scope is for what may be cancelled of it."""
+        """Register a connection for the duration of the ``with`` block.
+
+        Yields the scope that is cancelled if the connection is idle at shutdown.
+        """
         scope = trio.CancelScope()
         self._scopes[id(conversation)] = conversation, scope
         try:
@@ -43,7 +46,7 @@ class Conversations:
             self._one_ended = trio.Event()
 
     async def end(self) -> None:
-        """Return when no connection is left."""
+        """Cancel the idle connections, and wait until all connections have closed."""
         self.is_stopping = True
         for conversation, scope in list(self._scopes.values()):
             if not conversation.is_running:

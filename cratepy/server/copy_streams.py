@@ -1,8 +1,8 @@
-"""COPY … FROM STDIN and TO STDOUT of a PostgreSQL connection.
+"""Implements COPY … FROM STDIN and COPY … TO STDOUT on a PostgreSQL connection.
 
-In: the plan, and for FROM the messages of the client. Out: the number of rows. FROM runs the plan's INSERT as a bulk write for a few thousand
-rows at a time, with the decoders of a Bind's parameters; so a row means the same whichever way it comes, and what was written before a
-refused row stays, as with any statement here.
+COPY FROM runs the plan's INSERT as a bulk write, a few thousand rows at a time. It decodes values like the parameters
+of a Bind message, so a row means the same in both. As with any statement here, the rows written before a rejected row
+remain.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ from cratepy.server.portals import PreparedStatement, decoded
 from cratepy.server.session import Session
 from cratepy.server.sockets import ClientSocket
 
-#: Waits for the client's next message.
+#: Waits for the client's next message and returns it.
 NextMessage = Callable[[], Awaitable[FrontendMessage]]
 
 
 async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientSocket) -> Result:
-    """Send the rows of the plan's query; the client takes them as quickly as it reads."""
+    """Run COPY TO STDOUT: stream the rows of the plan's query to the client, as fast as it reads them."""
     result = await session.execute(await session.compile(plan.statement))
     try:
         if result.columns is None:
-            raise ProtocolViolation("COPY TO STDOUT needs a query that gives rows")
+            raise ProtocolViolation("COPY TO STDOUT needs a query that returns rows")
         output = copy_output(plan.format, result.columns)
         client.write(encoder.copy_response(b"H", output.formats))
         client.write(output.header())
@@ -65,7 +65,11 @@ async def _send_rows(result: Result, output: BinaryOutput | LineOutput, client: 
 async def copy_from_client(
     plan: CopyStreamPlan, session: Session, client: ClientSocket, next_message: NextMessage
 ) -> Result:
-    """Write the rows that the client sends; a warning tells how many were left out. Raises the error of the first refused row otherwise."""
+    """Run COPY FROM STDIN: insert the rows that the client sends.
+
+    If the statement skips errors, a warning gives the number of skipped rows. Otherwise the error of the first rejected
+    row is raised.
+    """
     insert = PreparedStatement("", plan.statement, ())
     await insert.prepare(session)
     formats = (int(plan.format.name == "binary"),) * len(plan.columns)
@@ -77,7 +81,7 @@ async def copy_from_client(
     while True:
         message = await next_message()
         if isinstance(message, Flush | Sync):
-            continue  # A client of the extended protocol has sent it before it knew of the COPY.
+            continue  # A client of the extended protocol sends these before it knows that this is a COPY.
         if not isinstance(message, CopyMessage):
             raise ProtocolViolation(f"unexpected {type(message).__name__} during COPY from stdin")
         if message.kind == "f":
@@ -93,23 +97,23 @@ async def copy_from_client(
 
 
 class _Writer:
-    """Reads rows, and writes them with the plan's INSERT."""
+    """Parses COPY data and writes its rows with the plan's INSERT."""
 
     def __init__(self, plan: CopyStreamPlan, session: Session, insert: PreparedStatement) -> None:
         self._plan = plan
         self._session = session
         self._insert = insert
         self._reader = copy_input(plan.format, plan.columns)
-        #: Rows that came, and those that were written.
+        #: The number of rows received, and of rows written.
         self._count = self._written = 0
         self._first_refusal = ""
 
     async def add(self, data: bytes) -> None:
-        """Write the rows that are complete now."""
+        """Parse more data and write the rows that it completes."""
         await self._write(partial(self._reader.feed, data))
 
     async def end(self, data: bytes) -> Result:
-        """Write the rest. A warning tells how many rows were left out."""
+        """Write the remaining rows and return the result, with a warning if any rows were skipped."""
         await self.add(data)
         await self._write(self._reader.end)
         left_out = self._count - self._written
@@ -119,7 +123,7 @@ class _Writer:
         return Result(rowcount=self._written, warnings=(warning,))
 
     def _place(self, row: int) -> str:
-        """Where a row stood, counted from 1, for messages."""
+        """Describe the position of a row (counted from 1) in the input, for error messages."""
         header = int(self._plan.format.has_header)
         return f"COPY {self._plan.table}, {'row' if self._plan.format.name == 'binary' else 'line'} {row + header}"
 
@@ -144,7 +148,7 @@ class _Writer:
             raise BadCopyData(f"{what} ({self._place(self._count + 1)})")
 
     async def _write_some(self, rows: list[Row], before: int) -> None:
-        """``before``: how many rows came before these."""
+        """Decode and insert one batch of rows. ``before`` is the number of earlier rows, for error messages."""
         compiled = await self._insert.prepare(self._session)
         values, refused = await trio.to_thread.run_sync(self._decode, rows)
         places = [place for place in range(len(rows)) if place not in refused]
@@ -169,14 +173,17 @@ class _Writer:
         self._first_refusal = self._first_refusal or message
 
     def _decode(self, rows: list[Row]) -> tuple[Sequence[Sequence[Any]], dict[int, CrateError]]:
-        """The values of the rows, and which rows have one that cannot be read; those are not among the values. On a worker thread."""
+        """Decode rows into parameter values.
+
+        Return the values of the valid rows, and the error of each invalid row by index. Runs on a worker thread.
+        """
         formats = (int(self._plan.format.name == "binary"),)
         try:
             decoders = self._insert.column_decoders(formats)
             columns = [decode(column) for decode, column in zip(decoders, zip(*rows, strict=True), strict=True)]
             return ParameterColumns(columns, len(rows)), {}
         except CrateError:
-            pass  # which row it is, is found below
+            pass  # the loop below finds the invalid rows
         one_by_one = self._insert.decoders(formats)
         values, refused = [], dict[int, CrateError]()
         for place, row in enumerate(rows):
@@ -187,7 +194,7 @@ class _Writer:
         return values, refused
 
     def _column_of(self, row: Row) -> str:
-        """The column of the first value that cannot be read."""
+        """Return the error message suffix that names the row's first undecodable column, or an empty string."""
         decoders = self._insert.decoders((int(self._plan.format.name == "binary"),))
         for name, decode, value in zip(self._plan.columns, decoders, row, strict=True):
             try:

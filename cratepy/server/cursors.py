@@ -1,8 +1,7 @@
-"""SQL cursors: DECLARE, FETCH, MOVE, CLOSE over a running Result.
+"""Implements SQL cursors (DECLARE, FETCH, MOVE, CLOSE) on top of a running Result.
 
-In: a Result and fetch directions. Out: rows of SQL values. Positions follow PostgreSQL: 0 stands before the first row,
-n + 1 behind the last; FETCH moves and returns. A scrollable cursor keeps the rows it has passed (bounded by
-``limits.CURSOR_ROWS_MAX``); a forward-only one keeps none but the rest of the batch at hand.
+Positions follow PostgreSQL: 0 is before the first row and n + 1 is after the last. A scrollable cursor keeps the rows
+it has passed, up to ``limits.CURSOR_ROWS_MAX``. A forward-only cursor keeps only the rest of the current batch.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ Row = tuple[Any, ...]
 
 
 def batch_rows(batch: Any, columns: tuple[OutputColumn, ...]) -> list[Row]:
-    """The rows of an Arrow batch as SQL values."""
+    """Convert an Arrow batch to tuples of SQL values."""
     if not columns:
         return [()] * int(batch.num_rows)
     return list(zip(*(from_arrow(batch.column(i), column.type) for i, column in enumerate(columns)), strict=True))
 
 
 class Cursor:
-    """A declared cursor. The Result is its own: :meth:`aclose` ends the job."""
+    """A declared cursor. It owns its Result, so :meth:`aclose` ends the job."""
 
     def __init__(
         self,
@@ -49,7 +48,7 @@ class Cursor:
         self.statement = statement
         self.created_ms = created_ms
         self._result = result
-        #: Rows from number ``_first`` (counted from 1) on.
+        #: The buffered rows, starting with row number ``_first`` (counted from 1).
         self._rows: list[Row] = []
         self._first = 1
         self._is_drained = False
@@ -60,7 +59,7 @@ class Cursor:
             self._is_drained = True
 
     async def fetch(self, plan: FetchPlan) -> list[Row]:
-        """Move as the plan says; the rows passed, in that order."""
+        """Move the cursor as the FETCH plan specifies, and return the fetched rows in the direction of travel."""
         count = plan.count
         match plan.direction:
             case "next" | "prior":
@@ -92,16 +91,21 @@ class Cursor:
 
     @property
     def _end(self) -> int:
-        """The position behind the last row read."""
+        """The position after the last row that has been read from the result."""
         return self._first + len(self._rows)
 
     async def _absolute(self, count: int) -> int:
+        """Return the position for FETCH ABSOLUTE. A negative count is relative to the end."""
         if count >= 0:
             return count
         await self._read(None)
         return max(0, self._end + count)
 
     async def _move(self, count: int | None) -> list[Row]:
+        """Move by ``count`` rows (None: forward to the end) and return the rows passed.
+
+        Zero fetches the current row again.
+        """
         if count is None or count > 0:
             start = self._position + 1
             await self._read(None if count is None else self._position + count)
@@ -122,6 +126,7 @@ class Cursor:
         return await self._move(-self._position - 1)
 
     async def _goto(self, position: int) -> list[Row]:
+        """Move to an absolute position and return the row there, as a list that is empty if there is none."""
         if position < self._position or (position == self._position and position > 0):
             self._refuse_unless_scrollable()
         await self._read(position)
@@ -136,7 +141,7 @@ class Cursor:
             raise CursorIsForwardOnly("Cannot move backward if cursor was created with NO SCROLL")
 
     def _forget(self) -> None:
-        """Drop rows that a forward-only cursor never returns to."""
+        """Drop the rows that a forward-only cursor has passed."""
         if not self.is_scrollable:
             passed = min(self._position + 1, self._end) - self._first
             if passed > 0:
@@ -144,7 +149,7 @@ class Cursor:
                 self._first += passed
 
     async def _read(self, position: int | None) -> None:
-        """Read until the row at ``position`` is there, or to the end."""
+        """Buffer rows until the row at ``position`` is available or the result ends. None reads all rows."""
         while not self._is_drained and (position is None or self._end <= position):
             batch = await self._result.receive()
             if batch is None:

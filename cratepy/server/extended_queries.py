@@ -1,7 +1,9 @@
-"""Extended queries that came whole: what is the same for each execution of a prepared statement, and the reply in one piece.
+"""Builds the reply to a complete extended query in one piece, and caches what all executions of a prepared statement
+share.
 
-In: a Bind of the unnamed portal, followed in the buffer by ``[Describe] Execute Sync``, which is what every driver sends. Out: the bytes from BindComplete to ReadyForQuery.
-Half of a small statement's time was portals, awaits and bookkeeping that nobody could ever look at.
+It applies to a Bind of the unnamed portal that is followed in the buffer by ``[Describe] Execute Sync``, which is what
+every driver sends. The reply runs from BindComplete to ReadyForQuery. On the general path, portals, awaits and
+bookkeeping that no client can observe take half of a small statement's time.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from cratepy.server.session import Session, command_tag
 _DESCRIBE: Final = b"D\0\0\0\x06P\0"
 _EXECUTE_SYNC: Final = b"E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04"
 _DESCRIBE_EXECUTE_SYNC: Final = _DESCRIBE + _EXECUTE_SYNC
-#: After the rows, or after a row that was written, or not: nearly always one of these.
+#: Precomputed CommandComplete and ReadyForQuery messages for the most common results, which have 0 or 1 rows.
 _ENDS: Final = {
     (tag, count, status): encoder.command_complete(f"{tag} {count}") + encoder.READY_FOR_QUERY[status]
     for tag in ("SELECT", "INSERT 0", "UPDATE", "DELETE")
@@ -31,19 +33,23 @@ _ENDS: Final = {
 
 
 def next_execution(decoder: FrontendDecoder) -> bytes | None:
-    """The frames ``[Describe] Execute Sync`` of the unnamed portal that stand next in the buffer; None if others do."""
+    """Return the ``[Describe] Execute Sync`` frames for the unnamed portal if they are next in the buffer, otherwise
+    None. Does not consume them.
+    """
     if decoder.has_next(_DESCRIBE_EXECUTE_SYNC):
         return _DESCRIBE_EXECUTE_SYNC
     return _EXECUTE_SYNC if decoder.has_next(_EXECUTE_SYNC) else None
 
 
 class ExtendedQuery:
-    """All executions of one prepared statement with the same plan and formats."""
+    """The decoders, row encoder and reply prefix that a prepared statement's executions share while its plan and
+    formats stay the same.
+    """
 
     __slots__ = ("_described", "_head", "_parameter_formats", "_result_formats", "_rows", "compiled", "decoders")
 
     def __init__(self, statement: PreparedStatement, compiled: CompiledStatement, bind: Bind) -> None:
-        """Raises CrateError as Bind does for formats that do not fit."""
+        """Prepare the reply for a Bind message. Raises the same CrateErrors as Bind for invalid formats."""
         statement.check_bind(bind)
         columns = compiled.columns
         check_result_formats(bind.result_formats, columns)
@@ -60,6 +66,7 @@ class ExtendedQuery:
         self._described = encoder.BIND_COMPLETE + description
 
     def fits(self, compiled: CompiledStatement, bind: Bind) -> bool:
+        """Return True if this object can be reused for the given plan and Bind message."""
         return (
             self.compiled is compiled
             and self._parameter_formats == bind.parameter_formats
@@ -68,11 +75,11 @@ class ExtendedQuery:
         )
 
     def head(self, frames: bytes) -> bytes:
-        """The reply to Bind, and to Describe if :func:`next_execution` found one."""
+        """Return the reply to Bind, and to Describe if ``frames`` (from :func:`peek_execution_frames`) include one."""
         return self._described if frames is _DESCRIBE_EXECUTE_SYNC else self._head
 
     def end(self, answer: Answer, status: str) -> bytes:
-        """The reply to Execute and Sync. Raises CrateError."""
+        """Return the reply to Execute and Sync, for a result of rows or a row count. Raises CrateError."""
         if isinstance(answer, int):
             rows, count = b"", answer
         else:
@@ -85,7 +92,9 @@ class ExtendedQuery:
         return rows + end
 
     def end_later(self, answer: Answer | CrateError, session: Session) -> bytes:
-        """:meth:`end` of a statement that was pending; it has ended in the session."""
+        """Return the reply to Execute and Sync for a pending statement's result or error, and finish or fail the
+        statement in the session.
+        """
         try:
             if isinstance(answer, CrateError):
                 raise answer
@@ -98,7 +107,10 @@ class ExtendedQuery:
 
 
 def query_of(statement: PreparedStatement, compiled: CompiledStatement, bind: Bind) -> ExtendedQuery:
-    """What the statement kept of the last execution, or anew. Raises CrateError as Bind does."""
+    """Return the statement's cached :class:`ExtendedQuery`, or a new one if the plan or formats changed.
+
+    Raises the same CrateErrors as Bind.
+    """
     query = statement.extended_query
     if not isinstance(query, ExtendedQuery) or not query.fits(compiled, bind):
         statement.extended_query = query = ExtendedQuery(statement, compiled, bind)

@@ -1,7 +1,9 @@
-"""The first user of a cluster, made without a client: containers and scripts set a password before anybody can log in.
+"""Creates a cluster's first user from environment variables, so that containers and scripts can set a password before
+any client connects.
 
-In: the environment variables ``CRATEPY_PASSWORD`` or ``CRATEPY_PASSWORD_FILE``, and ``CRATEPY_USER`` (default ``admin``). Out: a user with all
-privileges, once there is a master. One that exists is left as it is, so the variables may stay.
+The password comes from ``CRATEPY_PASSWORD`` or ``CRATEPY_PASSWORD_FILE``, and the name from ``CRATEPY_USER`` (default
+``admin``). The user gets all privileges and is created once there is a master. An existing user is left unchanged, so
+the variables may stay set.
 """
 
 from __future__ import annotations
@@ -28,7 +30,10 @@ _DEFAULT_NAME: Final = "admin"
 
 
 def first_user(environment: Mapping[str, str]) -> Role | None:
-    """The user that is asked for. Raises BadRequest and OSError for a password that cannot be read or used."""
+    """Return the user that the environment specifies, or None if it sets no password.
+
+    Raises BadRequest or OSError if the name or the password cannot be read or used.
+    """
     password = environment.get("CRATEPY_PASSWORD")
     file = environment.get("CRATEPY_PASSWORD_FILE")
     if password is None and file:
@@ -43,14 +48,14 @@ def first_user(environment: Mapping[str, str]) -> Role | None:
 
 
 async def make_first_user(user: Role, cluster: ClusterService) -> None:
-    """Ask the master for it until it is there."""
+    """Ask the master to create the user, and retry until the user exists."""
     while user.name not in cluster.state.roles:
         await cluster.wait_for(lambda state: state.master_id is not None, timeout_s=float("inf"))
         try:
             await cluster.submit(CreateRole(user))
-            log.info("user [%s] was made, with all privileges and the password of the environment", user.name)
+            log.info("created user [%s] with all privileges and the password from the environment", user.name)
         except RoleAlreadyExists:
             return
         except CrateError as error:
-            log.warning("user [%s] cannot be made yet: %s", user.name, error.message)
+            log.warning("could not create user [%s], will retry: %s", user.name, error.message)
             await trio.sleep(1)

@@ -1,4 +1,7 @@
-"""Gives freed memory back to the system. Allocators keep it for the thread that freed it: some hundred MiB after a large load."""
+"""Returns freed memory to the operating system.
+
+Allocators otherwise keep it for the thread that freed it, which adds up to several hundred MiB after a large load.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +14,19 @@ from cratepy import limits, machine
 from cratepy.execution.engine.engine import Engine
 from cratepy.functions.result_sizes import release_free_memory
 
-#: Of one processor: a node that uses less has no large work.
+#: A node that uses less than this fraction of one processor counts as idle.
 _IDLE_SHARE: Final = 0.25
-#: The engine's allocator (mimalloc) notes what is free in one round, and gives it back in another, after its delay.
+#: The engine's allocator (mimalloc) marks free memory in one round and releases it in a later one, after its purge
+#: delay.
 _IDLE_ROUNDS: Final = 3
 _PURGE_DELAY_S: Final = 0.15
 
 
 async def give_back_memory(engine: Engine) -> None:
-    """Until cancelled. It is done when the node's memory has changed, and once more when the work that changed it is over."""
+    """Release unused memory whenever the node's memory usage has changed, and once more when the node becomes idle.
+
+    Runs until cancelled.
+    """
     process, settled, is_due, worked_s = psutil.Process(), 0, False, 0.0
     while True:
         await trio.sleep(limits.TRIM_INTERVAL_S)

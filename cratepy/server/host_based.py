@@ -1,8 +1,9 @@
-"""Host-based rules: by which method a client has to prove who it is, from its user, address and protocol.
+"""Parses and matches the host-based authentication rules (``auth.host_based.*``), which select a method by user,
+address and protocol.
 
-In: the settings ``auth.host_based.*`` and a client. Out: the first rule that matches, or None: the client is not let in. What is not
-set is CrateDB's shipped configuration: ``crate`` is trusted on this machine, everybody else needs a password.
-Source: CrateDB's docs, "Host-Based Authentication".
+The first matching rule applies, and a client that matches no rule is rejected. The default is CrateDB's shipped
+configuration: ``crate`` is trusted on this machine and every other client needs a password. Source: CrateDB's docs,
+"Host-Based Authentication".
 """
 
 from __future__ import annotations
@@ -18,19 +19,19 @@ from cratepy.config import ConfigError
 from cratepy.model.names import SUPERUSER
 from cratepy.records import dataclass
 
-#: How a client proves who it is. Over PostgreSQL's protocol nobody passes ``jwt``.
+#: The authentication methods. ``jwt`` always fails over the PostgreSQL protocol.
 _METHODS: Final = ("trust", "password", "cert", "jwt")
 _PROTOCOLS: Final = ("http", "pg", "transport")
 _LOCAL: Final = "_local_"
 _FIELDS: Final = ("user", "address", "method", "protocol", "ssl")
-#: For documentation only (RFC 5737), so that no machine has it.
+#: An address reserved for documentation (RFC 5737), which stands for an arbitrary remote client.
 _ELSEWHERE: Final = "203.0.113.1"
 _RULE: Final = re.compile(r"auth\.host_based\.config\.([^.]+)\.([^.]+)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Client:
-    """``address`` is empty for a socket of this machine that has none."""
+    """The properties of a client that rules match on. ``address`` is empty for a local socket without an address."""
 
     user: str
     address: str
@@ -40,7 +41,7 @@ class Client:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """A field that is empty matches everybody."""
+    """One host-based authentication rule. An empty field matches every client."""
 
     user: str = ""
     address: str = ""
@@ -50,7 +51,11 @@ class Rule:
     ssl: str = "optional"
 
     def matches(self, client: Client) -> bool:
-        """May ask the resolver of names, if the address is one: for a worker thread then (:attr:`asks_resolver`)."""
+        """Return True if the rule applies to the client.
+
+        This does a blocking DNS lookup if the rule's address is a host name (:attr:`needs_dns_lookup`). Call it on a
+        worker thread in that case.
+        """
         return (
             self.user in ("", client.user)
             and self.protocol in ("", client.protocol)
@@ -63,12 +68,16 @@ class Rule:
         return bool(self.address) and self.address != _LOCAL and _network(self.address) is None
 
 
-#: In force where no rule is given.
+#: The rules that apply when none are configured.
 DEFAULT_RULES: Final = (Rule(user=SUPERUSER, address=_LOCAL), Rule(method="password"))
 
 
 def read_rules(given: Mapping[str, Any]) -> tuple[Rule, ...] | None:
-    """The rules in order; None: everybody who is known is trusted. Raises ConfigError."""
+    """Parse the rules from the settings, in order. Return None if host-based authentication is disabled, so that all
+    existing users are trusted.
+
+    Raises ConfigError.
+    """
     enabled = str(given.get("auth.host_based.enabled", "")).lower()
     if enabled not in ("", "true", "false"):
         raise ConfigError(f"setting [auth.host_based.enabled] must be true or false, got [{enabled}]")
@@ -88,22 +97,24 @@ def read_rules(given: Mapping[str, Any]) -> tuple[Rule, ...] | None:
 
 
 def warning(rules: Sequence[Rule] | None, *, has_passwords: bool) -> str:
-    """What to tell who made a node listen to other machines: that everybody is let in from there, or nobody. Empty: neither."""
+    """Return a warning for a node that listens on a network address, if the rules admit every remote client or none.
+
+    Otherwise return an empty string.
+    """
     if rules is not None and not rules:
-        return "nobody is let in: auth.host_based.enabled is true, and there is no rule below auth.host_based.config"
+        return (
+            "no client can log in: auth.host_based.enabled is true, and there is no rule below auth.host_based.config"
+        )
     methods = {user: _methods_elsewhere(rules, user) for user in (SUPERUSER, "")}
     if "trust" in methods[SUPERUSER]:
-        return f"whoever reaches this node's ports is the superuser if he says so: auth.host_based trusts {SUPERUSER} from everywhere"
+        return f"any client that reaches this node's ports can act as the superuser: auth.host_based trusts {SUPERUSER} from everywhere"
     if not has_passwords and methods[""] <= {"password"}:
-        return (
-            "only clients on this machine are let in, because nobody has a password. There: "
-            "CREATE USER admin WITH (password = '…'); GRANT ALL TO admin"
-        )
+        return "only clients on this machine can log in, because no user has a password. On this machine, run: CREATE USER admin WITH (password = '…'); GRANT ALL TO admin"
     return ""
 
 
 def _methods_elsewhere(rules: Sequence[Rule] | None, user: str) -> set[str]:
-    """By which methods the user gets in from an address that no rule names."""
+    """Return the authentication methods that apply to the user at a remote address that no rule names."""
     if rules is None:
         return {"trust"}
     found = set()
@@ -128,8 +139,10 @@ def _rule(key: str, fields: Mapping[str, str]) -> Rule:
                 f"setting [auth.host_based.config.{key}.{field}] must be one of {', '.join(allowed)}, got [{fields[field]}]"
             )
     address = fields.get("address", "")
-    if ("/" in address or ":" in address) and _network(address) is None:  # no host is called so
-        raise ConfigError(f"setting [auth.host_based.config.{key}.address] is no address and no network: [{address}]")
+    if ("/" in address or ":" in address) and _network(address) is None:  # these characters cannot occur in a host name
+        raise ConfigError(
+            f"setting [auth.host_based.config.{key}.address] is not a valid address or network: [{address}]"
+        )
     return Rule(**fields)
 
 
@@ -141,6 +154,7 @@ def _network(address: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | No
 
 
 def _is_address(wanted: str, address: str) -> bool:
+    """Return True if a client's address matches ``wanted``: ``_local_``, an address, a network or a host name."""
     if wanted == _LOCAL:
         return not address or is_local(address)
     found = _plain(address)
@@ -153,7 +167,10 @@ def _is_address(wanted: str, address: str) -> bool:
 
 
 def _has_name(wanted: str, address: str) -> bool:
-    """Whether the address belongs to the host, or for ``.example.com`` to one below it, and the host to the address."""
+    """Return True if the host name ``wanted`` resolves to the address.
+
+    For a suffix such as ``.example.com``, the address's reverse lookup must end in it and resolve back to the address.
+    """
     try:
         name = socket.gethostbyaddr(address)[0] if wanted.startswith(".") else wanted
         if not name.lower().endswith(wanted.lower()):
@@ -164,7 +181,7 @@ def _has_name(wanted: str, address: str) -> bool:
 
 
 def _plain(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """The address; one of IPv4 that came by IPv6 as what it is."""
+    """Parse an IP address, and convert an IPv4-mapped IPv6 address to IPv4. Return None if it is invalid."""
     try:
         found = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:
@@ -174,6 +191,6 @@ def _plain(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None
 
 
 def is_local(address: str) -> bool:
-    """Whether the client is on this machine."""
+    """Return True if the address is a loopback address."""
     found = _plain(address)
     return found is not None and found.is_loopback

@@ -1,8 +1,8 @@
-"""The HTTP listener of a node: ``/_sql``, the page that says who answers, health checks.
+"""Accepts a node's HTTP connections, for ``/_sql``, the node information page and health checks.
 
-In: listening sockets. Out: sessions, one per connection. Built as ``postgres`` is: one task per connection that owns its
-socket, and cancellation of what runs when the client hangs up. A client that half-closes its connection while its
-statement runs counts as gone.
+As in the PostgreSQL listener, each connection has one task that owns its socket and one session, and a running
+statement is cancelled when the client disconnects. A client that half-closes its connection during a statement counts
+as disconnected.
 """
 
 from __future__ import annotations
@@ -21,15 +21,16 @@ from cratepy.server.listening import ClientListener
 from cratepy.server.session import SessionServices, default_authenticator
 from cratepy.server.sockets import ClientSocket
 
-#: The first byte of a client that begins to encrypt.
+#: The first byte of a TLS handshake.
 _TLS_HANDSHAKE: Final = b"\x16"
 _LAST: Final = "connection: close\r\n"
 
 
 class HttpServer(ClientListener):
-    """``await nursery.start(server.serve, sockets)`` runs it until cancelled.
+    """The HTTP listener. ``await nursery.start(server.serve, sockets)`` runs it until cancelled.
 
-    ``is_ready`` answers ``/health/ready`` (default: the node has joined); ``metrics`` gives ``/metrics``, on a worker thread.
+    ``is_ready`` decides ``/health/ready`` (default: the node has joined). ``metrics`` renders ``/metrics`` and is
+    called on a worker thread.
     """
 
     def __init__(
@@ -64,6 +65,7 @@ class HttpServer(ClientListener):
                 forget()
 
     async def _talk(self, client: ClientSocket, *, on_login: Callable[[], None]) -> None:
+        """Negotiate TLS if it is enabled, enforce the connection limit, and then serve the client's requests."""
         tls = self._tls()
         if tls is not None and not await self._has_encrypted(client, tls):
             return
@@ -74,7 +76,10 @@ class HttpServer(ClientListener):
             await self._converse(client, on_login)
 
     async def _has_encrypted(self, client: ClientSocket, tls: ClientTls) -> bool:
-        """Whether the client has begun in time, and with TLS; another one is told so."""
+        """Perform the TLS handshake and return True.
+
+        Return False on timeout, or after rejecting a plaintext request with status 400.
+        """
         with trio.move_on_after(limits.TLS_HANDSHAKE_S):
             first = await client.receive()
             if first.startswith(_TLS_HANDSHAKE):
@@ -86,6 +91,9 @@ class HttpServer(ClientListener):
         return False
 
     async def _converse(self, client: ClientSocket, on_login: Callable[[], None]) -> None:
+        """Serve the client's requests until the connection ends, and cancel a running statement if the client
+        disconnects.
+        """
         connection = HttpConnection(
             client, self._services, self._settings, self._authenticator, self._conversations, on_login
         )

@@ -1,8 +1,8 @@
-"""JSON arguments → parameter values and types for the compiler.
+"""Converts the JSON arguments of an HTTP request to SQL parameter values and types.
 
-JSON does not say which SQL type a value is meant to be. Where a value suggests a type, that is what the compiler is told,
-and implicit casts do the rest. Where the values of a bulk column do not agree (or are null), the type is inferred from
-the statement and the values are made to fit it here, once, for all rows.
+JSON does not specify SQL types. If a value suggests a type, the compiler is given that type and implicit casts do the
+rest. If the values of a bulk column disagree or are null, the type is inferred from the statement and the values are
+converted here, once for all rows.
 """
 
 from __future__ import annotations
@@ -24,21 +24,24 @@ from cratepy.protocols.postgres.parameters import parameter_decoder
 from cratepy.protocols.values import double_text
 from cratepy.server.session import check_parameter_count
 
-#: Other kinds than arrays whose values may come as JSON arrays, and those whose values come as JSON objects.
+#: The non-array kinds whose values may be JSON arrays, and the kinds whose values are JSON objects.
 _KINDS_OF_LISTS: Final = frozenset({"geo_point", "float_vector", "oidvector"})
 _KINDS_OF_OBJECTS: Final = frozenset({"object", "geo_shape"})
 
 
 def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
-    """The types the values of one execution suggest; None is to be inferred."""
+    """Return the SQL type that each JSON argument suggests, or None where the compiler has to infer it."""
     return tuple(map(value_type, arguments))
 
 
 def wanted_types(compiled: CompiledStatement, suggested: Sequence[DataType | None]) -> tuple[DataType, ...]:
-    """Return the types that the arguments are fitted to: undefined for those that a guessed type takes as they are."""
+    """Return the types to convert the arguments to.
+
+    A parameter whose raw value goes to a column with a guessed type gets UNDEFINED, and stays unconverted.
+    """
     if not compiled.raw_parameters:
         return compiled.parameter_types
-    # Numerics are still made SQL values, because messages between nodes carry no integer beyond 64 bits.
+    # Numerics are converted anyway, because messages between nodes cannot carry integers beyond 64 bits.
     raw = {i for i, kind in enumerate(suggested) if kind is None or innermost(kind).kind != "numeric"}
     raw &= compiled.raw_parameters
     return tuple(UNDEFINED if i in raw else kind for i, kind in enumerate(compiled.parameter_types))
@@ -47,7 +50,10 @@ def wanted_types(compiled: CompiledStatement, suggested: Sequence[DataType | Non
 def fitted(
     arguments: Sequence[Any], suggested: Sequence[DataType | None], inferred: Sequence[DataType]
 ) -> tuple[Any, ...]:
-    """As many values as the statement has parameters, each of its parameter's type. Raises SQLParseError, ConversionError."""
+    """Convert the arguments to the statement's parameter types, and return one value per parameter.
+
+    Raises SQLParseError or ConversionError.
+    """
     check_parameter_count(len(arguments), len(inferred))
     return tuple(
         coerce(value, data_type) if _needs_fitting(value, suggestion) or data_type.kind in JSON_TEXT_KINDS else value
@@ -60,7 +66,10 @@ def _needs_fitting(value: Any, suggestion: DataType | None) -> bool:
 
 
 class BulkArguments:
-    """The rows of ``bulk_args``. Short rows miss values; raises SQLParseError."""
+    """The rows of ``bulk_args``, stored as columns with their suggested types.
+
+    Raises SQLParseError if the rows differ in length.
+    """
 
     def __init__(self, rows: Sequence[Sequence[Any]]) -> None:
         width = max(map(len, rows))
@@ -76,11 +85,11 @@ class BulkArguments:
         return self._count * len(self._columns)
 
     def are_right(self, inferred: Sequence[DataType]) -> bool:
-        """Whether :meth:`values` has nothing to convert."""
+        """Return True if the values already have the inferred types, so that :meth:`convert` has nothing to do."""
         return all(map(_is_right, self.types, inferred))
 
     def values(self, inferred: Sequence[DataType]) -> ParameterColumns:
-        """The rows with every value of the type of its parameter."""
+        """Return the columns with every value converted to the type of its parameter."""
         check_parameter_count(len(self.types), len(inferred))
         columns: list[ParameterColumn] = []
         for column, suggested, data_type in zip(self._columns, self.types, inferred, strict=False):
@@ -92,7 +101,10 @@ class BulkArguments:
 
 
 def _column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
-    """The values, as numbers of one kind if they are that, and the type they suggest together. Raises SQLParseError."""
+    """Return one bulk column and the SQL type that its values suggest.
+
+    Uniform numbers and booleans become a NumPy array. Raises SQLParseError.
+    """
     kinds = set(map(type, values))
     if len(kinds) == 1:
         (kind,) = kinds
@@ -118,14 +130,14 @@ def _other_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
 
 
 def _is_right(suggested: DataType | None, data_type: DataType) -> bool:
-    """Whether values that suggest the one type are values of the other as they are."""
+    """Return True if values of the suggested type can be used as ``data_type`` without conversion."""
     if data_type is UNDEFINED:
         return True
     return suggested is not None and (suggested == data_type or suggested.kind == data_type.kind == "object")
 
 
 def coerce(value: Any, data_type: DataType) -> Any:
-    """A JSON value as SQL value of the type. Raises ConversionError."""
+    """Convert a JSON value to a SQL value of the given type. Raises ConversionError."""
     kind = data_type.kind
     if value is None or kind == "undefined":
         return value
@@ -161,12 +173,15 @@ def coerce(value: Any, data_type: DataType) -> Any:
 
 
 def _are_all(values: list[Any], data_type: DataType) -> bool:
-    """Whether the values are of the type as they are; for long lists, 3 µs each to look at alone."""
+    """Return True if all values already have the type.
+
+    This is a shortcut for long lists, since converting takes 3 µs per value.
+    """
     types = set(map(type, values))
     if types == {str}:
         return data_type.kind == "text"
     if types == {int}:
-        # Wider numbers than the type's are the decoder's to refuse.
+        # Out-of-range integers are left for the decoder to reject.
         bits = _INTEGER_BITS.get(data_type.kind)
         return bits is not None and -(1 << bits) <= min(values) and max(values) < 1 << bits
     return types == {float} and data_type.kind == "double precision"

@@ -1,8 +1,8 @@
-"""One HTTP client: requests in, replies out, in order; one session for all of them, as in CrateDB.
+"""Serves the requests of one HTTP connection in order. As in CrateDB, they all share one session.
 
-Small results are one reply with a Content-Length; a result beyond ``limits.HTTP_STREAM_BYTES`` is sent in chunks while
-it is received (a client that does not read stops it being received). An error after the first chunk breaks the
-connection off, since the status is out already. Replies of pipelined requests are gathered into one send.
+A small result is sent with a Content-Length. A result larger than ``limits.HTTP_STREAM_BYTES`` is streamed in chunks as
+it is produced, so a client that does not read pauses the query. An error after the first chunk aborts the connection,
+because the status has already been sent. Replies to pipelined requests are combined into one send.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpSettings:
-    """``is_ready`` tells whether the node should get requests."""
+    """The settings that all HTTP connections share. ``is_ready`` returns True if the node should receive requests."""
 
     node_name: str
     is_ready: Callable[[], bool]
@@ -63,11 +63,14 @@ class HttpSettings:
 
 
 class _BrokenOff(Exception):
-    """A streamed reply failed half way: nothing right can be said on this connection any more."""
+    """A streamed response failed midway, so the connection has to be closed."""
 
 
 class HttpConnection:
-    """See the module. The caller owns the socket and closes the session with :meth:`aclose`."""
+    """The request loop of one HTTP client.
+
+    The caller owns the socket and must close the session with :meth:`aclose`.
+    """
 
     def __init__(
         self,
@@ -88,7 +91,7 @@ class HttpConnection:
         self._session: Session | None = None
 
     async def run(self) -> None:
-        """Until the client or the rules of HTTP end the connection."""
+        """Read and answer requests until the client disconnects or HTTP requires the connection to close."""
         parser = RequestParser(body_bytes_max=self._settings.body_bytes_max)
         turns = 0
         try:
@@ -129,16 +132,20 @@ class HttpConnection:
         self._client.write(replies.reply(refusal.status, body, content_type="text/plain", extra=extra, is_head=is_head))
 
     def _refuse_login(self, error: Unauthorized, headers: Mapping[str, str], *, is_head: bool = False) -> None:
-        if "authorization" in headers:  # others are only asked for a password
+        if "authorization" in headers:  # a request without credentials is only a password prompt
             self._authenticator.refused_logins.add(self._client.peer_address, error.message)
-        # At Basic a browser would open its own dialog over the console's form.
+        # With Basic, a browser would open its own dialog over the console's form.
         scheme = "Form" if headers.get("x-requested-with") == "cratepy-console" else "Basic"
         extra = f'www-authenticate: {scheme} realm="CrateDB Authenticator"\r\nconnection: close\r\n'
         body = error.message.encode() + b"\n"
         self._client.write(replies.reply(401, body, content_type=None, extra=extra, is_head=is_head))
 
     async def _may_go_on(self, parser: RequestParser) -> bool:
-        """Whether what is still coming is wanted; else the client has been told why not."""
+        """Return True if the rest of a partly received request should be read.
+
+        If the request is malformed, or has a large body and fails authentication, write an error response and return
+        False.
+        """
         if parser.refusal is not None:
             self._refuse(parser.refusal)
             return False
@@ -154,7 +161,7 @@ class HttpConnection:
         return True
 
     async def _answer(self, request: Request) -> bool:
-        """Answer one request; False: the connection ends with it."""
+        """Route one request and write its response. Return False if the connection has to close afterwards."""
         extra = ""
         if request.is_http_1_0 and request.is_kept_alive:
             extra = "connection: Keep-Alive\r\n"
@@ -209,6 +216,7 @@ class HttpConnection:
         self._client.write(replies.reply(status, body, content_type=content_type, extra=extra, is_head=is_head))
 
     def _page(self, request: Request) -> tuple[int, str | None, bytes]:
+        """Return the status, content type and body for the root page, a health check or an unknown path."""
         settings = self._settings
         path = request.path
         if path == "/":
@@ -230,7 +238,8 @@ class HttpConnection:
             return 400, None, f"level must be one of {', '.join(LEVELS)}".encode()
         reason = unready_reason(self._services.cluster, level)
         if reason is not None and not is_local(self._client.peer_address):
-            reason = "see GET /health/ready on the node's machine"  # It may name a table, and nobody has logged in.
+            # The reason may name a table, and this endpoint needs no login.
+            reason = "see GET /health/ready on the node's machine"
         if reason is None and not self._settings.is_ready():
             reason = "the node is starting"
         if reason is None:
@@ -241,6 +250,7 @@ class HttpConnection:
     # --- /_sql -------------------------------------------------------------------------------------------------------
 
     def _session_of(self, request: Request, user: str) -> Session:
+        """Return the connection's session, or a new one if there is none yet or the user has changed."""
         if self._session is None or self._session.login_user != user:
             if self._session is not None:
                 self._services.sessions.remove(self._session.id)
@@ -254,12 +264,16 @@ class HttpConnection:
             )
             schema = request.headers.get("default-schema")
             if schema:
-                # latin-1 on the wire as RFC 9110 has it, UTF-8 in what clients send.
+                # Headers are decoded as latin-1 (RFC 9110), but clients send UTF-8.
                 name = schema.encode("latin-1").decode("utf-8", "replace").replace('"', '""')
                 self._session.settings.set("search_path", [f'"{name}"'])
         return self._session
 
     async def _answer_sql(self, request: Request, user: str, extra: str) -> bool:
+        """Handle a ``/_sql`` or upload request, including its errors.
+
+        Return False if the connection has to close afterwards.
+        """
         started = self._services.clock.monotonic()
         session = self._session_of(request, user)
         session.traceparent = request.headers.get("traceparent", "")[: limits.TRACEPARENT_CHARS_MAX]
@@ -296,7 +310,7 @@ class HttpConnection:
         except RecursionError:
             session.fail()
             self._fail(nested_too_deeply("the statement"), request, reply)
-        except Exception as error:  # the session edge: a bug ends its statement, not the server
+        except Exception as error:  # a bug must end only its statement, not the server
             job = session.running_job_id or "none"
             _log.exception("statement failed unexpectedly, job %s", job)
             session.fail()
@@ -304,6 +318,7 @@ class HttpConnection:
         return request.is_kept_alive
 
     def _fail(self, error: CrateError, request: Request, reply: _SqlReply) -> None:
+        """Write an error response, or abort the connection if streaming has already begun."""
         if reply.is_streaming:
             raise _BrokenOff from error
         trace = "".join(traceback.format_exception(error)) if flag(request.query, "error_trace") else None
@@ -313,12 +328,15 @@ class HttpConnection:
 
 
 def state_header(services: SessionServices) -> str:
-    """The cluster state this reply was made under: a client that saw it may ask another node to wait for it."""
+    """Return the header with this node's cluster state version.
+
+    A client can ask another node to wait for that version.
+    """
     return f"X-Cratepy-State-Version: {services.cluster.state.version}\r\n"
 
 
 def _read(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
-    """The request in a body, and the rows of its bulk as columns. Raises CrateError."""
+    """Parse a request body. Return the request and, for a bulk request, its arguments as columns. Raises CrateError."""
     request = parse_body(body)
     return request, BulkArguments(request.bulk_rows) if request.bulk_rows else None
 
@@ -334,7 +352,7 @@ async def _plain_body(request: Request, bytes_max: int) -> bytes:
 
 @dataclass(slots=True, kw_only=True)
 class _SqlReply:
-    """One statement's way from request to reply."""
+    """Executes one ``/_sql`` request and writes its response."""
 
     client: ClientSocket
     session: Session
@@ -348,7 +366,10 @@ class _SqlReply:
     is_streaming: bool = False
 
     async def answer(self, request: SqlRequest, bulk: BulkArguments | None) -> bool:
-        """Run and reply; ``bulk`` are the rows of its bulk, if there are. False: the reply's end is that of the connection."""
+        """Execute the request and write the response. ``bulk`` holds its bulk arguments, if any.
+
+        Return False if the end of the response has to be signalled by closing the connection.
+        """
         session = self.session
         pieces = await session.split(request.text)
         if not pieces:
@@ -401,6 +422,10 @@ class _SqlReply:
         self.client.write(replies.reply(200, body, extra=extra, is_head=self.is_head))
 
     async def give(self, result: Result) -> bool:
+        """Write a result as JSON, streamed if it is large.
+
+        Return False if the connection has to close to end the response.
+        """
         columns = result.columns
         if columns is None:
             count, warnings = result.rowcount, _warnings(result)
@@ -456,5 +481,6 @@ async def _encode(encoder: replies.JsonRows, batch: pa.RecordBatch) -> bytes:
 
 
 def _place(text: str, offset: int) -> tuple[int, int]:
+    """Return the line and column, counted from 1, of an offset in the text."""
     before = text[:offset]
     return before.count("\n") + 1, offset - (before.rfind("\n") + 1) + 1

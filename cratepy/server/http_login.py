@@ -1,6 +1,6 @@
-"""Who the requests of one HTTP connection are from.
+"""Authenticates the requests of one HTTP connection from their headers.
 
-In: the headers of a request. Out: the user. What was right once is right for the next request with the same credentials, until users change or a token ends.
+A successful login is reused for later requests with the same credentials, until the roles change or the token expires.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from cratepy.server.sockets import ClientSocket
 
 
 class HttpLogin:
-    """See the module. ``on_login`` is called when the client has said who it is."""
+    """The login state of one HTTP connection. ``on_login`` is called after each successful authentication."""
 
     def __init__(
         self,
@@ -32,11 +32,15 @@ class HttpLogin:
         self._services = services
         self._authenticator = authenticator
         self._on_login = on_login
-        #: The credentials and the browser's host that were admitted last, the roles then, the user, and until when.
+        #: The last successful login: (credentials, browser's host), the roles at that time, the user, and the expiry
+        #: time.
         self._admitted: tuple[tuple[str | None, str], Mapping[str, Role], str, float] | None = None
 
     async def user(self, headers: Mapping[str, str]) -> str:
-        """Who the request is from. Raises Unauthorized, and NotJoined as long as users are not known."""
+        """Authenticate a request and return its user name.
+
+        Raises Unauthorized, or NotJoined while the node does not know the users yet.
+        """
         if not self._services.cluster.is_joined and "authorization" in headers:
             raise NotJoined("node has not joined the cluster yet")
         claim, roles = (headers.get("authorization"), browser_host(headers)), self._services.cluster.state.roles
@@ -49,7 +53,10 @@ class HttpLogin:
         return admitted[2]
 
     async def _log_in(self, header: str | None, host: str) -> tuple[str, float]:
-        """The user, and for how many seconds the credentials are good. Raises Unauthorized."""
+        """Check an Authorization header.
+
+        Return the user and the number of seconds for which the credentials are valid. Raises Unauthorized.
+        """
         client = self._client
         scheme, _, token = (header or "").partition(" ")
         if scheme.lower() == "bearer":
@@ -63,6 +70,10 @@ class HttpLogin:
         return await self._proven(claim, password, host=host), float("inf")
 
     async def _proven(self, claim: Client, password: str | None, *, host: str) -> str:
+        """Authenticate the claimed user with the method that the rules select, and return the user name.
+
+        Raises Unauthorized.
+        """
         match await self._authenticator.method(claim):
             case "trust" if self._authenticator.trusts_browser_at(host):
                 return await self._authenticator.trust(claim)
@@ -73,14 +84,17 @@ class HttpLogin:
             case "cert":
                 return await self._authenticator.check_certificate(claim, self._client.certified_name)
             case "password" if password is None:
-                raise Unauthorized("This server wants a user and a password")
+                raise Unauthorized("This server requires a user name and a password")
             case "password" | "trust":
                 return await self._authenticator.check_password(claim, password)
             case method:
                 raise Unauthorized(f'User "{claim.user}" has to log in by {method}, with a Bearer token')
 
     def _credentials(self, header: str | None) -> tuple[str, str | None]:
-        """User and password. Raises Unauthorized for what is neither."""
+        """Return the user and password of a Basic Authorization header, or the default user if there is no header.
+
+        Raises Unauthorized for any other header.
+        """
         if header is None:
             return self._authenticator.http_default_user, None
         scheme, _, credentials = header.partition(" ")

@@ -1,4 +1,4 @@
-"""Downloads the public keys of an issuer of tokens."""
+"""Downloads the public keys of a JSON Web Token issuer."""
 
 import http.client
 import re
@@ -13,9 +13,10 @@ _MAX_AGE: Final = re.compile(r"max-age=(\d{1,9})")
 
 
 def fetch_keys(issuer: str, outside: Outside) -> tuple[bytes, float]:
-    """Return the reply, and for how many seconds it may be kept. Blocks. Raises OSError, ValueError.
+    """Download the issuer's key set. Return the response body and the number of seconds for which it may be cached.
 
-    Only an administrator can name an issuer, and it may run beside the node. A redirect is not followed.
+    Blocks, and raises OSError or ValueError. The issuer may be on the node's own network, since only an administrator
+    can configure one. Redirects are not followed.
     """
     try:
         with send_get(issuer, {}, outside=outside, named_by="superuser", timeout_s=limits.ISSUER_WAIT_S) as reply:
@@ -26,7 +27,7 @@ def fetch_keys(issuer: str, outside: Outside) -> tuple[bytes, float]:
     except CrateError as error:
         raise ValueError(error.message) from error
     except http.client.HTTPException as error:
-        raise ValueError(f"the reply is no HTTP: {error!r}") from error
+        raise ValueError(f"the reply is not valid HTTP: {error!r}") from error
     if len(body) > limits.ISSUER_BYTES_MAX:
         raise ValueError(f"the reply has more than {limits.ISSUER_BYTES_MAX} bytes")
     return body, float(found[1]) if found else limits.ISSUER_PAUSE_S

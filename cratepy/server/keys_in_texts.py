@@ -1,10 +1,10 @@
-"""Reads by key whose key is written in the text: ``SELECT a, b FROM t WHERE id = 7``, as clients without parameters send them.
+"""Reuses the plan of a primary key lookup for statements that differ only in the key literal, such as ``SELECT a, b
+FROM t WHERE id = 7``.
 
-In: a text and what it was compiled to. Out: the plan of a text that differs from it in nothing but the key, without compiling. psycopg2,
-psql and everything else that speaks the simple protocol writes each key into its statement; compiling it costs ten times
-what reading the row does. A module of its own because what may be exchanged must be certain, so only one form is known here: columns
-of one table, and a WHERE that is one equation of a column and a literal. The first text is compiled as usual; the plan says
-whether the literal is the key, and of which type.
+psycopg2, psql and other clients of the simple query protocol write each key into the SQL text, and compiling it costs
+ten times as much as reading the row. Substituting the literal must be certain to be correct, so only one form is
+recognized: columns of one table, with a WHERE clause that is a single equality of a column and a literal. The first
+statement is compiled normally, and its plan shows whether the literal is the key and which type it has.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from cratepy.model.state import ClusterState
 from cratepy.model.types import DataType
 
 _NAME: Final = r'(?:\w+|"\w+")'
-#: Possessive throughout: no text takes more than a few passes.
+#: The quantifiers are possessive, so no text takes more than a few passes.
 _READ: Final = re.compile(
     rf"""
     (\s*+ select \s++ [\w,.*"][\w\s,.*"]* \s from \s++ (?:{_NAME}\.)?({_NAME}) \s++ where \s++ {_NAME}(?:\.{_NAME})?+ \s*+ = \s*+)
@@ -34,15 +34,15 @@ _READ: Final = re.compile(
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
 _INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
-#: What is not part of a statement.
+#: The characters that are stripped from both ends of a statement.
 _AROUND: Final = " \t\n\r\f\v;"
 
-#: What is before and behind the key, and the view of the session.
+#: A cache key: the text before the literal, the text after it, and the session's view.
 _Form = tuple[str, str, tuple[Any, ...]]
 
 
 class KeysInTexts:
-    """Belongs to a compiler, which clears it whenever its plans are good no more."""
+    """A cache of key lookup plans by statement template. Its compiler clears it whenever plans become invalid."""
 
     def __init__(self, entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX) -> None:
         self._known: OrderedDict[_Form, CompiledStatement] = OrderedDict()
@@ -52,7 +52,10 @@ class KeysInTexts:
         self._known.clear()
 
     def find(self, text: str, view_key: tuple[Any, ...]) -> CompiledStatement | None:
-        """The statement, if one like it was learned and the key is of the same type."""
+        """Return the cached plan of the same template with this text's key substituted.
+
+        Return None if there is none or the key has another type.
+        """
         found = _READ.fullmatch(text) if self._known and len(text) <= limits.COMPILE_INLINE_CHARS_MAX else None
         if found is None:
             return None
@@ -74,7 +77,7 @@ class KeysInTexts:
         return msgspec.structs.replace(known, text=text.strip(_AROUND), plan=plan)
 
     def learn(self, text: str, compiled: CompiledStatement, view_key: tuple[Any, ...], state: ClusterState) -> None:
-        """Remember what the text was compiled to for this state, if it is such a read."""
+        """Cache a compiled statement as a template if it is a simple lookup of one literal key."""
         read = key_read(compiled.plan)
         if read is None or read.filter is not None or read.key_list is not None or not _is_bare(compiled.plan):
             return
@@ -82,12 +85,12 @@ class KeysInTexts:
         if found is None or len(read.keys) != 1 or len(read.keys[0]) != 1 or not compiled.is_cacheable:
             return
         before, table, written, behind = found.groups()
-        # Of a view nobody knows what else is asked of the key.
+        # A view may apply further conditions to the key.
         names = {table.strip('"'), table.strip('"').lower()}
         if read.table.name not in names or any(view.name.name in names for view in state.views.values()):
             return
         (key,) = read.keys[0]
-        # A key that its column cannot have is of another type, and the next one may not be.
+        # A literal that does not fit the column has another type, which the next literal may not share.
         if not isinstance(key, Literal) or key.type != _key_type(state, read):
             return
         if _value(written, key.type) != key.value:
@@ -98,7 +101,7 @@ class KeysInTexts:
 
 
 def _is_bare(plan: Plan) -> bool:
-    """Whether nothing is done with the rows."""
+    """Return True if the plan is only a key read, with no operator on top."""
     return isinstance(plan, QueryPlan) and isinstance(plan.phases[0].relation, KeyRead)
 
 
@@ -111,7 +114,7 @@ def _key_type(state: ClusterState, read: KeyRead) -> DataType | None:
 
 
 def _value(written: str, data_type: DataType) -> int | str | None:
-    """A literal as a key of the type; None if it has to be looked at more closely."""
+    """Parse a literal as a key of the given type. Return None if it needs the full compiler."""
     if written[0] == "'":
         return written[1:-1] if data_type.kind == "text" and data_type.length is None else None
     value = int(written)

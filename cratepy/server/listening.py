@@ -1,7 +1,8 @@
-"""What the listeners of both protocols have in common: clients accepted, counted, watched for hang-ups, and seen off when the node stops.
+"""Provides the base class of both protocol listeners, which accepts and counts clients, detects disconnects and shuts
+down gracefully.
 
-In: listening sockets. Out: one task per connection, which owns its socket; none of them can hold up another. What is said on a connection
-is up to the protocol's own class.
+Each connection has one task that owns its socket, so no connection can block another. Subclasses implement the
+protocol.
 """
 
 from __future__ import annotations
@@ -24,14 +25,17 @@ from cratepy.server.sockets import ClientGone, ClientPoll, ClientSocket, open_cl
 
 @dataclass(slots=True)
 class ConnectionCounts:
-    """What sys.nodes shows of a protocol: connections that are open and that ever were."""
+    """The number of open connections of a protocol and their total since the start, as shown in ``sys.nodes``."""
 
     open: int = 0
     total: int = 0
 
 
 class ClientListener(ABC):
-    """``await nursery.start(listener.serve, sockets)`` runs it until cancelled."""
+    """The base class of the client listeners.
+
+    ``await nursery.start(listener.serve, sockets)`` runs one until cancelled.
+    """
 
     def __init__(self, *, connections_max: int) -> None:
         self._connections_max = connections_max
@@ -42,18 +46,21 @@ class ClientListener(ABC):
         self._accepting = trio.CancelScope()
 
     def _is_full_for(self, client: ClientSocket) -> bool:
-        """Whether there is no room for the client. Some is kept for this machine: who is to find out why must get in."""
+        """Return True if the client exceeds the connection limit.
+
+        Local clients get a few extra slots, so that an operator can still investigate.
+        """
         kept = limits.CONNECTIONS_KEPT if is_local(client.peer_address) else 0
         return self.counts.open > self._connections_max + kept or client.is_one_too_many
 
     @abstractmethod
     async def _serve_client(self, client: ClientSocket) -> None:
-        """Everything that is said on a connection."""
+        """Speak the protocol on one connection until it ends."""
 
     async def serve(
         self, listeners: Sequence[socket.socket], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Accept clients on the listening sockets, which are closed at the end."""
+        """Accept and serve clients until cancelled, and then close the listening sockets."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._poll.run)
@@ -64,12 +71,15 @@ class ClientListener(ABC):
                 listener.close()
 
     async def stop(self) -> None:
-        """Take no more clients, and return when those that were waiting for answers have them."""
+        """Stop accepting clients, and wait until the running requests are answered and all connections are closed."""
         self._accepting.cancel()
         await self._conversations.end()
 
     async def _accept_all(self, listeners: Sequence[socket.socket], nursery: trio.Nursery) -> None:
-        """Until :meth:`stop`; then clients are refused, and know at once that they have to go elsewhere."""
+        """Accept clients until :meth:`stop`.
+
+        Then close the sockets, so that new clients are refused immediately and can try another node.
+        """
         with self._accepting:
             async with trio.open_nursery() as accepting:
                 for listener in listeners:
@@ -85,14 +95,14 @@ class ClientListener(ABC):
                 nursery.start_soon(self._run_client, client)
 
     async def _run_client(self, client: ClientSocket) -> None:
-        """One connection, whatever happens to it."""
+        """Count and serve one connection, and close it at the end. Unexpected errors are logged instead of raised."""
         self.counts.open += 1
         self.counts.total += 1
         try:
             await self._serve_client(client)
         except ClientGone:
             pass
-        except Exception:  # the session edge: a bug ends its connection, not the server
+        except Exception:  # a bug must end only its connection, not the server
             logging.getLogger(type(self).__module__).exception("connection ended unexpectedly")
         finally:
             self.counts.open -= 1

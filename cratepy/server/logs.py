@@ -1,11 +1,12 @@
-"""Log lines in CrateDB's pattern, which tools parse.
+"""Formats log lines in CrateDB's pattern, which tools parse.
 
 ::
 
     [2026-11-20T13:00:00,000][INFO ][o.e.n.Node               ] [node-1] started
 
-Time in UTC with milliseconds, level padded to 5, logger padded to 25, node name. Loggers are named after modules; only the
-ones that tools look for are printed under the name CrateDB gives them. With ``log.format: json`` a line is an object.
+A line has the UTC time with milliseconds, the level padded to 5 characters, the logger padded to 25, and the node name.
+Loggers are named after modules, but those that tools look for are printed under CrateDB's names. With ``log.format:
+json`` each line is a JSON object.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import sys
 import time
 from typing import Any, Final
 
-#: Logger of ours → name printed.
+#: The names under which some of our loggers are printed.
 PRINTED_NAMES: Final = {
     "cratepy.node": "o.e.n.Node",
     "cratepy.http": "o.e.h.n.Netty4HttpServerTransport",
@@ -28,12 +29,14 @@ _LEVELS: Final = {"WARNING": "WARN", "CRITICAL": "FATAL"}
 
 
 def printable(text: str) -> str:
-    """Names and texts of clients must neither look like lines of their own nor steer a terminal."""
+    """Escape the unprintable characters of a string, so that text from a client cannot forge log lines or control a
+    terminal.
+    """
     return text if text.isprintable() else "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
 
 
 class NodeLogFormatter(logging.Formatter):
-    """One line per record; a traceback follows on lines of its own."""
+    """Formats a record as one line in CrateDB's pattern. A traceback follows on separate lines."""
 
     def __init__(self, node_name: str) -> None:
         super().__init__()
@@ -51,7 +54,7 @@ class NodeLogFormatter(logging.Formatter):
 
 
 class JsonLogFormatter(NodeLogFormatter):
-    """Named arguments of a message are fields, too."""
+    """Formats a record as one JSON object. The named arguments of a message become additional fields."""
 
     def format(self, record: logging.LogRecord) -> str:
         line: dict[str, Any] = {
@@ -69,7 +72,7 @@ class JsonLogFormatter(NodeLogFormatter):
 
 
 def configure_logging(node_name: str, *, level: int = logging.INFO, is_json: bool = False) -> None:
-    """Log to standard output. Called once, by the command line."""
+    """Send all logging to standard output. Called once, by the command line."""
     handler = logging.StreamHandler(sys.stdout)
     handler.setFormatter((JsonLogFormatter if is_json else NodeLogFormatter)(node_name))
     root = logging.getLogger()

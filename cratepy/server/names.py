@@ -1,4 +1,6 @@
-"""Names for nodes that were given none: mountains of the Alps, as CrateDB does, with three digits against collisions."""
+"""Generates names for nodes without a configured one: an Alpine mountain, as in CrateDB, plus three digits to avoid
+collisions.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +17,6 @@ MOUNTAINS: Final = (
 
 
 def random_node_name(clock: Clock) -> str:
-    """A mountain and three digits."""
+    """Return a random node name such as ``Eiger-042``."""
     mountain = MOUNTAINS[int(clock.random() * len(MOUNTAINS))]
     return f"{mountain}-{int(clock.random() * 1000):03d}"

@@ -1,4 +1,6 @@
-"""Statements that a session answers by running others: PREPARE and EXECUTE, ``DROP TABLE a, b``, a constraint for rows that are there."""
+"""Implements the statements that a session executes by running other statements: PREPARE and EXECUTE, ``DROP TABLE a,
+b``, and adding a constraint to existing rows.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +41,7 @@ async def run_text(session: Session, text: str) -> Result:
 
 
 async def prepare(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Run SQL PREPARE: compile the statement to check it, and store it in the session under its name."""
     plan = compiled.plan
     assert isinstance(plan, PreparePlan)
     if plan.name in session.prepared:
@@ -51,6 +54,9 @@ async def prepare(session: Session, compiled: CompiledStatement, _parameters: Se
 
 
 async def _prepared(session: Session, plan: ExecutePlan) -> CompiledStatement:
+    """Compile the prepared statement that an EXECUTE names, after checking that it exists and the argument count
+    matches.
+    """
     known = session.prepared.get(plan.name)
     if known is None:
         raise InvalidStatementName(f'prepared statement "{plan.name}" does not exist')
@@ -62,13 +68,16 @@ async def _prepared(session: Session, plan: ExecutePlan) -> CompiledStatement:
 
 
 async def described_execute(session: Session, compiled: CompiledStatement) -> CompiledStatement:
-    """An EXECUTE with the columns and the tag of what it runs, which only its session knows."""
+    """Return the compiled EXECUTE with the columns and command tag of its prepared statement, which only the session
+    knows.
+    """
     assert isinstance(compiled.plan, ExecutePlan)
     inner = await _prepared(session, compiled.plan)
     return replace(compiled, columns=inner.columns, tag=inner.tag, is_cacheable=False)
 
 
 async def execute(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Run SQL EXECUTE: evaluate and cast the arguments, and run the prepared statement with them."""
     plan = compiled.plan
     assert isinstance(plan, ExecutePlan)
     inner, context = await _prepared(session, plan), session.context(compiled, parameters)
@@ -85,6 +94,10 @@ async def execute(session: Session, compiled: CompiledStatement, parameters: Seq
 
 
 async def run_script(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Run the statements of a script plan in order, and stop at the first error.
+
+    Independent statements are all compiled first.
+    """
     plan = compiled.plan
     assert isinstance(plan, ScriptPlan)
     for text in plan.texts if plan.are_independent else ():
@@ -104,7 +117,11 @@ async def run_script(session: Session, compiled: CompiledStatement, _parameters:
 
 
 async def add_constraint(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
-    """The rows are checked before, and again afterwards for those that were written in between."""
+    """Add a constraint to a table if all existing rows satisfy it, and raise a violation error otherwise.
+
+    The rows are checked before and again afterwards, to cover those written in between. A late violation removes the
+    constraint again.
+    """
     plan = compiled.plan
     assert isinstance(plan, ConstraintPlan)
     table = quoted_name(plan.table.schema, plan.table.name)

@@ -1,4 +1,4 @@
-"""One node: its parts, wired together and run until a signal ends them.
+"""Builds the services of one node, wires them together, and runs them until a signal stops the node.
 
 ::
 
@@ -6,9 +6,9 @@
     ports ──► HTTP ───────┴─► sessions ─► sql ─► execution ─► engine
                                                  └─► storage (shards of this node)
 
-Client ports listen before the node has joined, so that clients hear "not joined yet" (503 / 57P03) instead of a refused
-connection, and nothing else. The last line of the start says that the node is ready and where. Everything is stopped by
-cancelling one nursery; parts are closed in the reverse order of their making.
+The client ports listen before the node has joined, so that clients get a "not joined yet" error (503 / 57P03) instead
+of a refused connection. The last log line of the startup says that the node is ready and at which addresses. Cancelling
+one nursery stops everything, and services are closed in the reverse order of their creation.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
 
 
 def _refusal(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
-    """What a running node has refused to go on for: that is told without a traceback."""
+    """Return the SecurityError in an exception group, if any, so that it can be reported without a traceback."""
     found: BaseException | None = group.subgroup(SecurityError)
     while isinstance(found, BaseExceptionGroup):
         found = found.exceptions[0]
@@ -178,7 +178,7 @@ def _cluster_options(config: NodeConfig, node_name: str, ports: ClientPorts) -> 
 
 
 def _is_alone(config: NodeConfig) -> bool:
-    """Whether no other node is spoken of: then nobody needs to reach the transport port."""
+    """Return True if the configuration names no other node, so that nothing needs to reach the transport port."""
     names_others = (
         config.discovery_seed_hosts
         or config.discovery_seed_providers
@@ -189,16 +189,22 @@ def _is_alone(config: NodeConfig) -> bool:
 
 
 def _transport_host(config: NodeConfig, security: TransportSecurity | None) -> str:
-    """Where to listen for nodes: not beyond this machine if nothing protects the port and nobody asked for it."""
+    """Return the address on which to listen for other nodes.
+
+    It is loopback if the port is unprotected and the settings do not explicitly allow that.
+    """
     asked = config.transport_insecure or bool(config.ssl_transport_mode)
     if security is None and not asked and not is_loopback(_nodes_host(config)):
-        log.info("the transport port is for this machine only: nothing protects it, and no other node was named")
+        log.info("the transport port listens on loopback only: it is unprotected, and no other node is configured")
         return "127.0.0.1"
     return _nodes_host(config)
 
 
 def _transport_security(config: NodeConfig) -> TransportSecurity | None:
-    """What protects the transport port. Raises StartError where it would be open to others without being asked to."""
+    """Return the certificates or secret that protect the transport port, or None if it is unprotected.
+
+    Raises StartError if the port would be open to other machines without the settings explicitly allowing that.
+    """
     if config.ssl_transport_mode == "on":
         files = (config.ssl_certificate, config.ssl_key, config.ssl_authority)
         certificate, key, authority = files
@@ -218,13 +224,12 @@ def _transport_security(config: NodeConfig) -> TransportSecurity | None:
     if _is_alone(config):
         return None
     raise StartError(
-        f"nodes on {_nodes_host(config)} would trust whoever reaches the transport port: set the same [cluster.secret] on every "
-        "node, or [ssl.transport.mode] to on with certificates; [transport.insecure] = true leaves it open"
+        f"nodes on {_nodes_host(config)} would trust any peer that reaches the transport port: set the same [cluster.secret] on every node, or [ssl.transport.mode] to on with certificates; [transport.insecure] = true leaves it open"
     )
 
 
 class _Node:
-    """The parts of a running node; made before the event loop starts, run inside it."""
+    """The services of a running node. They are created before the event loop starts and run inside it."""
 
     def __init__(
         self,
@@ -247,7 +252,7 @@ class _Node:
         self._ports = ports
         own = config.path_data / "nodes" / "0"
         spill = own / "tmp"
-        shutil.rmtree(spill, ignore_errors=True)  # left behind by a crash; nothing in it outlives its job
+        shutil.rmtree(spill, ignore_errors=True)  # left behind by a crash; spill files never outlive their job
         spill.mkdir(parents=True)
         self._outside = Outside(
             allowed_networks=config.files_allowed_networks,
@@ -269,7 +274,7 @@ class _Node:
         self._metrics = Metrics(cluster, self._statements, memory_bytes=machine.memory_bytes(limit=config.memory_limit))
 
     def report_statements(self, stack: contextlib.ExitStack, clock: Clock) -> None:
-        """To the log and to the collector of traces, if that is asked for."""
+        """Install the slow statement log and the trace exporter, if the settings enable them."""
         config, jobs = self._config, self._execution.jobs
         if config.log_slow_statement_threshold_s:
             jobs.on_statement.append(partial(log_if_slow, config.log_slow_statement_threshold_s))
@@ -289,7 +294,7 @@ class _Node:
             jobs.on_phase.append(traces.phase)
 
     async def run(self) -> None:
-        """Everything, until a signal arrives."""
+        """Run the node until a signal or a decommission stops it, and then close the shard store."""
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             try:
                 async with trio.open_nursery() as nursery:
@@ -301,6 +306,9 @@ class _Node:
                     await trio.to_thread.run_sync(self._statements.store.close)
 
     async def _serve(self, nursery: trio.Nursery) -> None:
+        """Start the client listeners and all background services, wait for the first cluster state, and log that the
+        node is ready.
+        """
         services = self._statements.for_sessions
         log.info("starting ...")
         host = _bind_host(self._config)
@@ -341,9 +349,9 @@ class _Node:
         nursery.start_soon(RetentionSchedule(self._cluster, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
         await nursery.start(self._cluster.run)
-        self._statements.warm_up()  # while the others are looked for
+        self._statements.warm_up()  # overlaps with peer discovery
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
-        gc.freeze()  # what start-up made stays: no need to look through it in every collection
+        gc.freeze()  # objects created at startup are permanent, so collections can skip them
         if self._certificates is not None:
             nursery.start_soon(self._certificates.watch)
         if self._first_user is not None:
@@ -358,7 +366,7 @@ class _Node:
         return lambda: certificates.for_protocol(protocol)
 
     def _log_who_is_let_in(self) -> None:
-        """For who told the node to listen to other machines, and did not say who may come from there."""
+        """Log a warning if the node listens on a network address but its rules admit every remote client or none."""
         if self._ports.are_for_this_machine:
             return
         roles = self._cluster.state.roles.values()
@@ -368,7 +376,7 @@ class _Node:
             log.warning(text)
 
     async def _stop_on_signal(self, signals: AsyncIterator[int], nursery: trio.Nursery) -> None:
-        """The first signal stops the node when its clients have their answers, the next one at once."""
+        """Stop the node gracefully on the first signal, and immediately on the second."""
         is_first = True
         async for number in signals:
             log.info("stopping ... (%s)", signal.Signals(number).name)
@@ -378,13 +386,13 @@ class _Node:
             nursery.start_soon(self._stop, nursery.cancel_scope)
 
     async def _stop_soon(self, nursery: trio.Nursery) -> None:
-        """A moment later, so that the node that asked for it hears the answer."""
+        """Stop the node after a short delay, so that the node that requested the decommission receives the reply."""
         log.info("stopping ... (decommissioned)")
         await trio.sleep(limits.DECOMMISSION_ANSWER_S)
         await self._stop(nursery.cancel_scope)
 
     async def _stop(self, scope: trio.CancelScope) -> None:
-        """End the connections, then everything."""
+        """Wait a limited time for running statements and connections to finish, and then cancel all services."""
         with trio.move_on_after(limits.STOP_STATEMENTS_S):
             async with trio.open_nursery() as nursery:
                 for listener in self._listeners:
@@ -393,9 +401,11 @@ class _Node:
         scope.cancel()
 
     async def _load_what_data_needs(self) -> None:
-        """Once the cluster has a table, and not by the first query; but not in the way of the statements that make and fill it.
+        """Load Arrow's compute functions and the engine once the cluster has a table, so that the first query does not
+        pay for it.
 
-        A statement that is faster loads it itself, on a worker thread, as one that needs the engine without any table does.
+        Waits for a quiet moment, to avoid slowing the statements that create and fill the table. A statement that needs
+        them earlier, or without any table, loads them itself on a worker thread.
         """
         await self._cluster.wait_for(lambda state: bool(state.tables), timeout_s=float("inf"))
         latest = trio.current_time() + limits.LOAD_AFTER_TABLE_MAX_S
@@ -409,7 +419,7 @@ class _Node:
         await trio.to_thread.run_sync(self._statements.engine.prepare)
 
     def _log_ready(self) -> None:
-        """With addresses at which ``crate`` needs no password, if nobody has changed that."""
+        """Log that the node is ready, with addresses at which ``crate`` needs no password by default."""
         scheme = "https" if self._config.ssl_http_enabled else "http"
         psql = f", psql -h 127.0.0.1 -p {self._ports.psql.number} -U crate doc" if self._ports.psql is not None else ""
         log.info("started: ready at %s://%s:%d%s", scheme, self._config.network_host, self._ports.http.number, psql)

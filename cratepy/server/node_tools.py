@@ -1,8 +1,8 @@
-"""``cratepy node …``: repairs of a stopped node, asked about before they are done.
+"""Implements ``cratepy node …``, the tools that repair a stopped node after asking the operator for confirmation.
 
-In: the command line (settings as for ``start``), answers on standard input. Out: what was done, on standard output; exit
-status 0, 1 if nothing was changed. Each tool takes the node's lock, so a running node is refused. What they do is in
-:mod:`cratepy.cluster.tools`. Names and meaning: CrateDB's ``crate-node``.
+They take the same settings as ``start`` and print what they did. The exit status is 0, or 1 if nothing was changed.
+Each tool takes the node's directory lock, so it refuses to work on a running node. The repairs are in
+:mod:`cratepy.cluster.tools`. Names and meanings follow CrateDB's ``crate-node``.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _Tool = Callable[["_Run"], None]
 
 
 class _Refused(Exception):
-    """The operator said no."""
+    """The operator declined the confirmation prompt."""
 
 
 class _Run:
-    """One invocation: the directory, taken, and the conversation with the operator."""
+    """The context of one tool invocation: its arguments, the configuration and the locked node directory."""
 
     def __init__(self, parsed: argparse.Namespace, config: NodeConfig, directory: NodeDirectory, clock: Clock) -> None:
         self.parsed = parsed
@@ -41,7 +41,10 @@ class _Run:
         return self.directory.open_log(cluster_name=None)
 
     def confirm(self, *consequences: str) -> None:
-        """Say what will be and may be lost; go on only with ``--yes`` or a ``y``. Raises _Refused."""
+        """Print the consequences of a repair and ask for confirmation, unless ``--yes`` was given.
+
+        Raises _Declined unless the answer is yes.
+        """
         for line in consequences:
             print(line)
         if self.parsed.yes:
@@ -58,7 +61,7 @@ class _Run:
 
 
 def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """The command ``node`` and its tools."""
+    """Add the ``node`` subcommand and its tools to the argument parser."""
     node = commands.add_parser(
         "node",
         help="repair the data of a stopped node",
@@ -72,13 +75,13 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         )
         tool.add_argument("--data", type=Path, metavar="DIR", help="data directory (setting path.data; default ./data)")
         tool.add_argument("--config", type=Path, metavar="FILE", help="settings file (crate.yml)")
-        tool.add_argument("--yes", "-y", action="store_true", help="do not ask")
+        tool.add_argument("--yes", "-y", action="store_true", help="do not ask for confirmation")
         if name == "remove-settings":
             tool.add_argument("patterns", metavar="SETTING", nargs="+", help="a name, or a pattern with *")
 
 
 def run_tool(parsed: argparse.Namespace, clock: Clock) -> int:
-    """Run the tool of a parsed command line; returns the exit status."""
+    """Run the tool that the parsed command line names, and return the exit status."""
     try:
         config = load_config(parsed.settings, file=parsed.config, data=parsed.data)
         path = config.path_data / "nodes" / "0"
@@ -182,7 +185,7 @@ def _show_state(run: _Run) -> None:
 _TOOLS: dict[str, tuple[str, _Tool]] = {
     "unsafe-bootstrap": ("make this node the master of a new cluster with its tables", _unsafe_bootstrap),
     "detach-cluster": ("let this node join another cluster", _detach_cluster),
-    "repurpose": ("delete the data of a node that shall hold none (node.data=false)", _repurpose),
+    "repurpose": ("delete the data of a node that is no longer a data node (node.data=false)", _repurpose),
     "remove-settings": ("remove persistent cluster settings that keep the node from starting", _remove_settings),
     "override-version": ("let this version start on data that a newer one wrote", _override_version),
     "show-state": ("print the node's id, terms, voters, nodes, tables and settings as JSON", _show_state),

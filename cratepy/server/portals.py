@@ -1,7 +1,7 @@
-"""Prepared statements and portals of a PostgreSQL session.
+"""Defines the prepared statements and portals of a PostgreSQL session.
 
-A prepared statement keeps its plan until the cluster state or the session's view changes; it also keeps the decoders of
-its parameters and the encoders of its rows, so that a repeated Bind/Execute chooses nothing anew.
+A prepared statement keeps its plan until the cluster state or the session's view changes. It also caches its parameter
+decoders and row encoders, so that a repeated Bind/Execute does not select them again.
 """
 
 from __future__ import annotations
@@ -49,22 +49,28 @@ from cratepy.protocols.postgres.styles import Styles
 from cratepy.server.session import Session
 
 _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
-#: The kinds whose ordinary decoders would change a text: drop its leading zeros, its last digits, its time or offset.
+#: The kinds whose normal decoders would alter a string by dropping leading zeros, trailing digits, or a time or offset.
 _READ_RAW: Final = NUMERIC_KINDS | TIMESTAMP_KINDS | {"date", "boolean"}
 
 
 def decoded(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list[object]:
-    """The values of a Bind. Raises what the decoders raise."""
+    """Decode the raw parameters of a Bind message, one decoder per value.
+
+    NULLs stay None, and decoder errors propagate.
+    """
     return [None if value is None else decode(value) for decode, value in zip(decoders, values, strict=True)]
 
 
 def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
-    """Return the value of a text if the type holds it, and otherwise the raw value, about which the writer decides."""
+    """Decode a text parameter to ``data_type`` if that loses nothing.
+
+    Otherwise return the raw value, and leave the decision to the writer.
+    """
     value = read_text(decode_text(data), data_type)
     try:
         return keep_value(value, data_type)
     except ValueChanged:
-        # Messages between nodes carry no integer beyond 64 bits.
+        # Messages between nodes cannot carry integers beyond 64 bits.
         return Decimal(value) if type(value) is int else value
 
 
@@ -74,7 +80,7 @@ def _decode_each(decode: Decoder, column: Sequence[bytes | None] | RepeatedColum
 
 
 class PreparedStatement:
-    """A statement of a Parse message; ``compiled`` is None for an empty one."""
+    """A statement created by a Parse message. ``compiled`` is None for an empty statement."""
 
     def __init__(self, name: str, text: str, type_oids: tuple[int, ...], state: ClusterState | None = None) -> None:
         self.name = name
@@ -82,9 +88,9 @@ class PreparedStatement:
         self.type_oids = type_oids
         self.declared_types: tuple[DataType | None, ...] = tuple(parameter_type(oid, state) for oid in type_oids)
         self.compiled: CompiledStatement | None = None
-        #: Columns the client may have been told.
+        #: The result columns that may have been described to the client.
         self._columns: tuple[OutputColumn, ...] | None = None
-        #: The types of the parameters that the client may have been told.
+        #: The parameter types that may have been described to the client.
         self._first_types: tuple[DataType, ...] = ()
         self._state_version = -1
         self._view_key: tuple[Any, ...] = ()
@@ -92,13 +98,15 @@ class PreparedStatement:
         self._decoders: dict[tuple[int, ...], list[Decoder]] = {}
         self._encoders: dict[tuple[int, ...], RowEncoder] = {}
         self._styles: Styles | None = None
-        #: What ``extended_queries`` keeps from one execution to the next.
+        #: The object that ``extended_queries`` caches between executions.
         self.extended_query: object = None
-        #: The values of the last Bind that could not be answered at once, until its portal takes them.
+        #: The decoded values of the last Bind that the fast path declined, kept until the general path takes them.
         self._declined: tuple[Bind, CompiledStatement, list[object]] | None = None
 
     def current(self, session: Session) -> CompiledStatement | None:
-        """The plan, if it was made for this cluster state and the session's view and may be used (again)."""
+        """Return the cached plan if it is valid for the current cluster state and session view and may still be used,
+        otherwise None.
+        """
         compiled = self.compiled
         if (
             compiled is not None
@@ -110,16 +118,16 @@ class PreparedStatement:
         return None
 
     async def prepare(self, session: Session) -> CompiledStatement:
-        """The plan, compiled again if the cluster state or the session's view is not the one it was made for.
+        """Return the plan, and recompile it if the cluster state or the session's view has changed.
 
-        Raises UnsupportedFeature in PostgreSQL's words (drivers look for them) if the result columns changed.
+        Raises UnsupportedFeature with PostgreSQL's message, which drivers match on, if the result columns have changed.
         """
         current = self.current(session)
         if current is not None:
             return current
         compiled = self.compiled
         state = session.services.cluster.state
-        # An enum may have more labels by now.
+        # An enum may have gained labels.
         self.declared_types = tuple(parameter_type(oid, state) for oid in self.type_oids)
         self._styles = session.settings.styles
         fresh = await session.compile(self.text, self.declared_types)
@@ -140,11 +148,11 @@ class PreparedStatement:
         return fresh
 
     def mark_used(self) -> None:
-        """A plan that is good only once has been."""
+        """Record that the plan has been executed, so that a non-cacheable plan is recompiled next time."""
         self._is_used = True
 
     def parameter_oids(self) -> list[int]:
-        """What ParameterDescription tells: the declared OIDs, the inferred types' otherwise."""
+        """Return the OIDs for ParameterDescription: the declared ones, or else those of the inferred types."""
         assert self.compiled is not None
         declared = self.type_oids
         return [
@@ -153,7 +161,7 @@ class PreparedStatement:
         ]
 
     def decoders(self, formats: tuple[int, ...]) -> list[Decoder]:
-        """One decoder per parameter; ``formats`` as in Bind."""
+        """Return one decoder per parameter, for the format codes of a Bind message. The result is cached."""
         found = self._decoders.get(formats)
         if found is None:
             found = [
@@ -165,7 +173,10 @@ class PreparedStatement:
         return found
 
     def decline(self, bind: Bind, values: list[object]) -> None:
-        """This Bind needs a task. Its values are kept for that: arrays take long to decode."""
+        """Record that the fast path declined this Bind.
+
+        Its decoded values are kept for the general path, because arrays are slow to decode.
+        """
         assert self.compiled is not None
         self._declined = bind, self.compiled, values
 
@@ -173,14 +184,19 @@ class PreparedStatement:
         return self._declined is not None and self._declined[0] is bind
 
     def values(self, bind: Bind) -> list[object]:
-        """The values of a Bind. Raises what the decoders raise."""
+        """Return the decoded parameters of a Bind message, reusing those that the fast path saved.
+
+        Decoder errors propagate.
+        """
         declined, self._declined = self._declined, None
         if declined is not None and declined[0] is bind and declined[1] is self.compiled:
             return declined[2]
         return decoded(self.decoders(bind.parameter_formats), bind.parameters)
 
     def column_decoders(self, formats: tuple[int, ...]) -> list[ColumnDecoder]:
-        """One decoder per parameter that takes the values of many Binds."""
+        """Return one decoder per parameter that converts that parameter's values from many Bind
+        messages in one call.
+        """
         return [
             column_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
             if (raw := self._raw_decoder(i, data_type, is_binary=is_binary)) is None
@@ -189,7 +205,7 @@ class PreparedStatement:
         ]
 
     def are_read_at_once(self, formats: tuple[int, ...], columns: Sequence[RepeatedColumn]) -> bool:
-        """Whether these values of many Binds are decoded column by column, quickly."""
+        """Return True if all of these parameter columns have a fast, vectorized decoder."""
         return all(
             is_read_at_once(data_type, self._declared_oid(i), column, is_binary=is_binary)
             for i, ((data_type, is_binary), column) in enumerate(zip(self._wire_forms(formats), columns, strict=True))
@@ -198,7 +214,7 @@ class PreparedStatement:
     def _wire_forms(self, formats: tuple[int, ...]) -> list[tuple[DataType, bool]]:
         """Return the type that each parameter is read as, and whether it is binary.
 
-        A client that was told of an integer goes on sending one in binary after the column has been widened.
+        A client that was given an integer type keeps sending that type in binary after the column has been widened.
         """
         types = self._wire_types()
         codes = column_formats(formats, len(types))
@@ -208,7 +224,10 @@ class PreparedStatement:
         ]
 
     def _raw_decoder(self, position: int, data_type: DataType, *, is_binary: bool) -> Decoder | None:
-        """Return the decoder of a text whose type only a guessed column gives; None for any other parameter."""
+        """Return a lossless decoder for a text parameter whose type comes only from a column with a guessed type.
+
+        Return None for any other parameter.
+        """
         assert self.compiled is not None
         is_raw = position in self.compiled.raw_parameters and self._declared_oid(position) in UNSPECIFIED_OIDS
         if is_binary or not is_raw or innermost(data_type).kind not in _READ_RAW:
@@ -216,7 +235,9 @@ class PreparedStatement:
         return partial(_decode_raw, parameter_decoder(TEXT, 0, is_binary=False), data_type)
 
     def _wire_types(self) -> tuple[DataType, ...]:
-        """What the parameters are read as: what the client declared, unless the statement reads JSON or bytes otherwise."""
+        """Return the type that each parameter is read as: the declared one, except that for JSON and bytes the
+        statement's type wins.
+        """
         assert self.compiled is not None
         declared = self.declared_types
         return tuple(
@@ -228,7 +249,7 @@ class PreparedStatement:
         return self.type_oids[position] if position < len(self.type_oids) else 0
 
     def encoder(self, columns: tuple[OutputColumn, ...], formats: tuple[int, ...]) -> RowEncoder:
-        """The row encoder of the result."""
+        """Return the row encoder for these result columns and format codes. The result is cached."""
         found = self._encoders.get(formats)
         if found is None or found.columns != columns or found.styles != self._styles:
             found = RowEncoder(columns, formats, self._styles)
@@ -236,7 +257,7 @@ class PreparedStatement:
         return found
 
     def check_bind(self, bind: Bind) -> None:
-        """Counts of parameters and formats; raises ProtocolViolation."""
+        """Raise ProtocolViolation if the Bind message has the wrong number of parameters."""
         assert self.compiled is not None
         wanted = len(self.compiled.parameter_types)
         if len(bind.parameters) != wanted:
@@ -247,23 +268,28 @@ class PreparedStatement:
 
 
 def check_result_formats(formats: tuple[int, ...], columns: tuple[OutputColumn, ...] | None) -> None:
-    """As many formats as columns, one for all, or none."""
+    """Raise ProtocolViolation unless there is no result format code, a single one for all columns, or
+    one per column.
+    """
     count = len(columns or ())
     if len(formats) > 1 and len(formats) != count:
         raise ProtocolViolation(f"bind message has {len(formats)} result formats but query has {count} columns")
 
 
 def _shape(columns: tuple[OutputColumn, ...] | None) -> list[tuple[str, DataType | int]] | None:
-    """What a client knows of the columns: an enum with another label is the same to it."""
+    """Return the names and types of the columns as a client sees them.
+
+    An enum is identified by its OID, so new labels do not count as a change.
+    """
     if columns is None:
         return None
     return [(c.name, type_oid(c.type) if innermost(c.type).named else c.type) for c in columns]
 
 
 class Portal:
-    """A bound statement and, once executed, what is left of its result.
+    """A bound statement and, once it has been executed, the rest of its result.
 
-    ``rows`` are rows that were received and not sent; ``batch`` the same as a batch. The portal owns the Result.
+    ``rows`` and ``batch`` hold rows that have been produced but not sent yet. The portal owns the Result.
     """
 
     def __init__(
@@ -281,11 +307,11 @@ class Portal:
         self.rows: deque[tuple[Any, ...]] = deque()
         self.batch: pa.RecordBatch | None = None
         self.is_complete = False
-        #: The transaction status before it ran, which its tag depends on.
+        #: The transaction status before the statement ran, which its command tag depends on.
         self.status_before = "I"
 
     async def aclose(self) -> None:
-        """Give up what was not fetched."""
+        """Discard the unsent rows and close the result if it is still running."""
         self.rows.clear()
         self.batch = None
         result, self.result = self.result, None

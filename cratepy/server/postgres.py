@@ -1,8 +1,8 @@
-"""The PostgreSQL listener of a node.
+"""Accepts a node's PostgreSQL connections and handles cancel requests.
 
-In: listening sockets. Out: sessions. Each connection is one task that owns its socket; none of them can hold up another.
-Cancel requests reach connections of this node by the pid and secret of their BackendKeyData; a client that hangs up
-while its statement runs is cancelled at once (``sockets.ClientPoll``).
+Each connection is one task that owns its socket, so none can block another. A cancel request finds a connection of this
+node by the pid and secret of its BackendKeyData. If a client disconnects while its statement runs, the statement is
+cancelled immediately (``sockets.ClientPoll``).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class _Registry:
 
 
 class PostgresServer(ClientListener):
-    """``await nursery.start(server.serve, sockets)`` runs it until cancelled."""
+    """The PostgreSQL listener. ``await nursery.start(server.serve, sockets)`` runs it until cancelled."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class PostgresServer(ClientListener):
         self._services = services
         self._tls = tls
         self._authenticator = authenticator or default_authenticator(services)
-        # Nodes begin far apart, so that a pid that reaches the wrong node means nobody there.
+        # Nodes start from very different pids, so a pid that reaches the wrong node matches no session there.
         self._registry = _Registry(next_process_id=zlib.crc32(services.cluster.node_id.encode()))
 
     async def _serve_client(self, client: ClientSocket) -> None:
@@ -71,6 +71,10 @@ class PostgresServer(ClientListener):
     async def _start(
         self, client: ClientSocket, decoder: FrontendDecoder
     ) -> tuple[PostgresConnection, BackendKey] | None:
+        """Run the startup handshake and authentication.
+
+        Return the connection and its key, or None for a cancel request.
+        """
         tls = self._tls()
         message = await read_startup(client, decoder, tls)
         if isinstance(message, CancelRequest):
@@ -88,6 +92,9 @@ class PostgresServer(ClientListener):
         return PostgresConnection(client, decoder, session, self._conversations), key
 
     async def _converse(self, client: ClientSocket, connection: PostgresConnection, key: BackendKey) -> None:
+        """Run a connection's message loop until it ends, cancel its statement if the client disconnects, and close its
+        session.
+        """
         self._registry.connections[key] = connection
         try:
             with self._conversations.open(connection) as scope:
@@ -113,13 +120,19 @@ class PostgresServer(ClientListener):
                 await connection.aclose()
 
     def _new_key(self) -> BackendKey:
-        """The secret is chance that protects, so it is the operating system's, not the clock's."""
+        """Allocate a pid and a secret for cancel requests.
+
+        The secret must be unguessable, so it comes from the operating system and not from the clock.
+        """
         registry = self._registry
         registry.next_process_id = registry.next_process_id % (2**31 - 2) + 1
         return BackendKey(process_id=registry.next_process_id, secret=secrets.randbits(32) - 2**31)
 
     def _cancel(self, request: CancelRequest) -> None:
-        """As in PostgreSQL nothing is answered, whether the key is right or not."""
+        """Cancel the statement of the connection with this key, if there is one.
+
+        As in PostgreSQL, there is no reply in either case.
+        """
         key = BackendKey(process_id=request.process_id, secret=request.secret)
         connection = self._registry.connections.get(key)
         if connection is not None:

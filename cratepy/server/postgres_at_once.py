@@ -1,8 +1,9 @@
-"""What a PostgreSQL connection answers without its task: whole extended queries that the execution answers or begins at once.
+"""Provides the fast path for prepared statements. It handles a complete Bind/Execute/Sync sequence in the socket's read
+callback, without waking the connection's task.
 
-In: bytes that came while the connection's task waits for some (:meth:`AtOnce.take`), and Binds that the task handles. Out: replies; what
-cannot be answered so is left for the task, in its order. Waking a task for every small statement, and again
-when the disk has its row, took half of the event loop's time.
+Messages that it cannot handle are left for the task, in order. The task also offers it each Bind that it receives.
+Without this path, waking a task for every small statement, and again when its row is durable, takes half of the event
+loop's time.
 """
 
 from __future__ import annotations
@@ -23,7 +24,11 @@ from cratepy.server.sockets import ClientGone, ClientSocket
 
 
 class AtOnce:
-    """``statements`` and ``portals`` are the connection's; ``is_free`` says whether nothing of it is under way."""
+    """The fast path of one connection.
+
+    ``statements`` and ``portals`` belong to the connection. ``is_free`` returns True if the connection is not in a
+    batch, a COPY or error recovery.
+    """
 
     def __init__(
         self,
@@ -35,7 +40,7 @@ class AtOnce:
         portals: Mapping[str, Portal],
         is_free: Callable[[], bool],
     ) -> None:
-        #: A reply is due later, as when the disk has a row; until then no other message may be handled.
+        #: True while a reply is pending, for example until a row is durable. No other message may be handled meanwhile.
         self.awaits_answer = False
         self._client = client
         self._decoder = decoder
@@ -43,14 +48,17 @@ class AtOnce:
         self._statements = statements
         self._portals = portals
         self._is_free = is_free
-        #: A message that is to be handled next, and the error that its handling, or taking it from the decoder, began with.
+        #: A decoded message that is left for the task, and the error, if any, from decoding or handling it.
         self._taken: FrontendMessage | None = None
         self._raised: Exception | None = None
         self._was_answered: trio.Event | None = None
         client.take = self.take
 
     def next_message(self) -> FrontendMessage | None:
-        """The message to handle next, or None if more bytes are needed. Raises ProtocolViolation."""
+        """Return the next message for the connection's task, or None if more bytes are needed.
+
+        Raises ProtocolViolation.
+        """
         if self._taken is None:
             if self._raised is not None:
                 raise self._raised
@@ -59,13 +67,18 @@ class AtOnce:
         return message
 
     def raise_failure(self) -> None:
-        """Raise what the handling of the message that :meth:`next_message` gave has raised already."""
+        """Re-raise the error, if any, that the fast path got while handling the message that :meth:`next_message`
+        returned.
+        """
         raised, self._raised = self._raised, None
         if raised is not None:
             raise raised
 
     def take(self) -> bool:
-        """Bytes came while the task waits: answer what can be. False: the rest is the task's."""
+        """Read from the socket and answer what the fast path can, while the task is waiting.
+
+        Return False if the task must be woken for the rest.
+        """
         if self.awaits_answer or not self._is_free():
             return False
         client, decoder = self._client, self._decoder
@@ -86,17 +99,18 @@ class AtOnce:
             if client.pending_bytes and not self.awaits_answer:
                 is_done = client.send_now() and is_done
         except ClientGone:
-            return False  # the task finds it so, too
-        except Exception as raised:  # raised again where the task handles the message
+            return False  # the task will notice the disconnect too
+        except Exception as raised:  # re-raised when the task handles the message
             self._raised = raised
             return False
         return is_done
 
     def answer(self, bind: Bind) -> bool:
-        """The whole statement that begins with this Bind, if nothing of it has to wait but its reply. Raises CrateError.
+        """Try to execute the Bind/Execute/Sync sequence that starts with this Bind, without waiting. Return False if
+        nothing was done.
 
-        False: nothing was done. The reply is written, not sent, or sent later if now :attr:`awaits_answer`. After an error the frames behind
-        the Bind are left for the decoder.
+        The reply is written to the socket's buffer but not sent. If :attr:`awaits_answer` is set afterwards, it is sent
+        when the statement completes. Raises CrateError, and then leaves the frames after the Bind in the decoder.
         """
         statement = self._statements.get(bind.statement)
         if statement is None or bind.portal or self._portals or statement.has_declined(bind):
@@ -110,7 +124,7 @@ class AtOnce:
             query = query_of(statement, compiled, bind)
             parameters = decoded(query.decoders, bind.parameters)
         except CrateError:
-            return False  # the general way says it at the right message
+            return False  # the general path reports the error at the right message
         head = query.head(frames)
 
         def reply_later(answer: Answer | CrateError) -> None:
@@ -132,17 +146,21 @@ class AtOnce:
             statement.decline(bind, parameters)
             return False
         statement.mark_used()
-        # Only now: an error leaves the client waiting for what follows its Sync.
+        # Consume the frames only now: after an error the task still has to see the Sync, or the client would wait
+        # forever.
         decoder.skip(len(frames))
         return True
 
     async def wait_for_answer(self) -> None:
-        """Until the reply that is due was written."""
+        """Wait until the pending reply, if any, has been written."""
         if self.awaits_answer:
             self._was_answered = trio.Event()
             await self._was_answered.wait()
 
     def _reply_later(self, reply: bytes) -> None:
+        """Send the reply of a pending statement from its completion callback, and wake the task if it
+        has to continue.
+        """
         self.awaits_answer = False
         self._client.write(reply)
         if self._was_answered is not None:
@@ -152,4 +170,4 @@ class AtOnce:
             if not self._client.send_now():
                 self._client.wake()
         except ClientGone:
-            pass  # its hang-up ends the connection
+            pass  # the disconnect will end the connection

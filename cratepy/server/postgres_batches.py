@@ -1,10 +1,12 @@
-"""Bind/Execute pairs of one write statement, gathered into one bulk.
+"""Combines consecutive Bind/Execute pairs of one write statement into a bulk write.
 
-executemany of asyncpg, psycopg and pgjdbc sends thousands of ``Bind [Describe] Execute`` of one INSERT, UPDATE or DELETE
-before its Sync. They are gathered here as bytes, decoded column-wise and run by ``execute_bulk``; the replies are those
-of single executions. The first error is reported in its place, and the items behind it are not run, like everything else up
-to the Sync; those before it stay written (there are no transactions). A key that finds nothing is an error in a bulk
-request of HTTP, as in CrateDB; here it is what it is for a single statement: no row.
+``executemany`` in asyncpg, psycopg and pgjdbc sends thousands of ``Bind [Describe] Execute`` sequences for one INSERT,
+UPDATE or DELETE before its Sync. They are collected as bytes, decoded column by column and run by ``execute_bulk``. The
+replies are those of single executions.
+
+The first error is reported at its item. Later items are skipped, like everything else up to the Sync, and earlier ones
+stay written because there are no transactions. A key that matches no row is an error in an HTTP bulk request, as in
+CrateDB. Here it affects zero rows, as it does for a single statement.
 """
 
 from __future__ import annotations
@@ -31,32 +33,34 @@ from cratepy.server.sockets import ClientSocket
 
 
 def is_batchable(compiled: CompiledStatement | None) -> bool:
-    """A write that returns no rows."""
+    """Return True if the statement is an INSERT, UPDATE or DELETE that returns no rows."""
     return compiled is not None and compiled.columns is None and isinstance(compiled.plan, BULK_PLANS)
 
 
 class ExecuteBatch:
-    """Executions of one statement through one portal, all in the same formats."""
+    """Consecutive executions (items) of one statement through one portal, all with the same formats."""
 
     def __init__(self, statement: PreparedStatement, compiled: CompiledStatement, bind: Bind) -> None:
         self.statement = statement
         self.compiled = compiled
         self.bind = bind
-        #: Items that came as messages, and runs of items taken from the buffer, in their order.
+        #: The items in order, in groups that either arrived as decoded messages or were taken from the buffer in bulk.
         self._parts: list[list[list[bytes | None]] | Repeats] = [[bind.parameters]]
-        #: The columns of the first so many parts, which were read while others were on their way.
+        #: The decoded columns of the leading groups, which were decoded while later items were still arriving.
         self._pieces: list[list[ParameterColumn]] = []
         self._is_readable = True
         self.count = 1
         self._bytes = len(bind.head)
-        #: The last Bind has no Execute yet.
+        #: True if the last Bind has no Execute yet.
         self.is_open = True
-        #: Whether the client asked to describe the portal of the first item; all items of a batch are alike in it.
+        #: True if the client described the first item's portal. All items of a batch must agree in this.
         self.is_described = False
         self.is_item_described = False
 
     def accepts(self, bind: Bind) -> bool:
-        """Whether this Bind is one more of the same."""
+        """Return True if this Bind differs from the batch's first only in its values, and the previous item is
+        complete.
+        """
         return not self.is_open and bind.head == self.bind.head and bind.tail == self.bind.tail
 
     def add(self, bind: Bind) -> None:
@@ -70,14 +74,14 @@ class ExecuteBatch:
         self.is_item_described = False
 
     def describe(self) -> None:
-        """The portal of the open item is to be described."""
+        """Record that the client asked to describe the portal of the open item."""
         self.is_item_described = True
         if self.count == 1:
             self.is_described = True
 
     @property
     def is_item_alike(self) -> bool:
-        """The open item was described if the first one was."""
+        """True if the open item and the first item were both described, or neither was."""
         return self.is_item_described == self.is_described
 
     @property
@@ -85,7 +89,10 @@ class ExecuteBatch:
         return self.count >= limits.PG_BATCH_EXECUTES_MAX or self._bytes >= limits.PG_BATCH_BYTES_MAX
 
     def execute(self, decoder: FrontendDecoder) -> None:
-        """The open item was executed; take the ones like it that stand next in the buffer."""
+        """Record the Execute of the open item, and consume all similar items that follow it in the decoder's buffer.
+
+        Nothing is run yet.
+        """
         self.is_open = False
         portal = self.bind.portal.encode() + b"\0"
         after = b"E" + struct.pack(">i", len(portal) + 8) + portal + b"\0\0\0\0"
@@ -106,7 +113,10 @@ class ExecuteBatch:
         self._bytes += before - decoder.buffered_bytes
 
     def close_item(self) -> Bind | None:
-        """Take back an item that was bound and not executed: something else follows."""
+        """Remove and return the last Bind if it has no Execute, because a different message follows.
+
+        Return None otherwise.
+        """
         if not self.is_open:
             return None
         self.is_open = False
@@ -124,7 +134,10 @@ class ExecuteBatch:
         )
 
     async def run(self, session: Session, client: ClientSocket) -> None:
-        """Run all items and write their replies; raises the error of the first that failed, after the replies before it."""
+        """Execute all items and write their replies.
+
+        If an item fails, write the replies before it and raise its error.
+        """
         assert not self.is_open
         if not self.count:
             return
@@ -168,9 +181,10 @@ class ExecuteBatch:
         return ParameterColumns([joined_columns(parts) for parts in zip(*pieces, strict=True)], self.count)
 
     def _read_while_more_come(self, taken: Repeats) -> None:
-        """Decode what is there, the client being busy with the next items, if that is quick; else a worker does it all later.
+        """Decode the collected items now if that is cheap, while the client is still sending more. Otherwise a worker
+        thread decodes them later.
 
-        Errors are found again, and told, when the batch is run.
+        Decoding errors are ignored here. They occur again, and are reported, when the batch runs.
         """
         count = taken.count * len(self.bind.parameters)
         if count > limits.BULK_INLINE_VALUES and (
@@ -185,7 +199,7 @@ class ExecuteBatch:
                 self._is_readable = False
 
     def _columns_of(self, parts: Sequence[list[list[bytes | None]] | Repeats]) -> list[list[ParameterColumn]]:
-        """The columns of each of these parts; none of a part without items."""
+        """Decode each group of items into parameter columns. A group without items yields an empty list."""
         decoders = self.statement.column_decoders(self.bind.parameter_formats)
         pieces: list[list[ParameterColumn]] = []
         for part in parts:
@@ -197,7 +211,7 @@ class ExecuteBatch:
 
     @property
     def _unread_values(self) -> int:
-        """Values of the parts that are still to be decoded."""
+        """The number of parameter values that have not been decoded yet."""
         unread = self._parts[len(self._pieces) :]
         return sum(part.count if isinstance(part, Repeats) else len(part) for part in unread) * len(
             self.bind.parameters
@@ -208,6 +222,7 @@ class ExecuteBatch:
             yield from part.rows() if isinstance(part, Repeats) else part
 
     def _decode_until_error(self) -> tuple[list[Any], CrateError]:
+        """Decode the items one by one, and return those before the first invalid one together with its error."""
         decoders = self.statement.decoders(self.bind.parameter_formats)
         values: list[Any] = []
         for row in self._rows():
@@ -219,7 +234,7 @@ class ExecuteBatch:
 
     @property
     def _before(self) -> bytes:
-        """What comes before an item's outcome."""
+        """The messages that precede each item's result: BindComplete, and NoData if the portal was described."""
         return encoder.BIND_COMPLETE + (encoder.NO_DATA if self.is_described else b"")
 
     def _reply(self, items: list[BulkItem], session: Session, client: ClientSocket) -> None:

@@ -1,12 +1,12 @@
-"""One PostgreSQL client after its start-up: messages in, replies out.
+"""Runs the message loop of one PostgreSQL connection after its startup.
 
-The loop takes messages from the sans-io decoder, runs them in order, and sends what was written at Sync, at Flush, at the
-end of a simple query, or when much has gathered. After an error in the extended protocol everything up to Sync is
-skipped and then answered with ReadyForQuery (CrateDB can hang here). Portals live until the end of their transaction,
-which outside of BEGIN … COMMIT is the next Sync or the end of a simple query.
+The loop takes messages from the sans-io decoder and handles them in order. Buffered replies are sent at Sync, at Flush,
+at the end of a simple query, or when the buffer is large. After an error in the extended protocol, everything up to
+Sync is skipped and then answered with ReadyForQuery (CrateDB can hang here). Portals live until the end of their
+transaction, which outside BEGIN … COMMIT is the next Sync or the end of a simple query.
 
-What needs no waiting (a read by key, the beginning of an insert) is done as soon as its bytes come, without waking the
-connection's task (``postgres_at_once``).
+Work that needs no waiting, such as a read by key or the start of an insert, is done as soon as its bytes arrive,
+without waking the connection's task (:mod:`cratepy.server.postgres_at_once`).
 """
 
 from __future__ import annotations
@@ -79,7 +79,10 @@ _SELECT_1 = encoder.command_complete("SELECT 1")
 
 
 class PostgresConnection:
-    """See the module. The caller made the start-up, owns the socket, and closes the session with :meth:`aclose`."""
+    """The protocol state of one PostgreSQL client.
+
+    The caller performs the startup, owns the socket, and closes the session with :meth:`aclose`.
+    """
 
     def __init__(
         self, client: ClientSocket, decoder: FrontendDecoder, session: Session, conversations: Conversations
@@ -95,7 +98,7 @@ class PostgresConnection:
         self._batch: ExecuteBatch | None = None
         self._skips_until_sync = False
         self._is_ended = False
-        #: The client sends rows: its messages are not those of statements.
+        #: True during COPY FROM STDIN, when the client's messages carry rows instead of statements.
         self._is_copying = False
         self._at_once = AtOnce(
             client,
@@ -109,11 +112,11 @@ class PostgresConnection:
 
     @property
     def is_running(self) -> bool:
-        """A statement may be running: a hang-up of the client is worth a cancellation."""
+        """True if a statement may be running, so that a disconnect of the client should cancel it."""
         return self._is_handling or self._at_once.awaits_answer
 
     async def run(self) -> None:
-        """Until the client ends the connection or breaks the protocol."""
+        """Handle messages until the client disconnects or violates the protocol, or the node stops."""
         turns = 0
         try:
             while not self._is_ended:
@@ -137,22 +140,23 @@ class PostgresConnection:
                     await trio.lowlevel.checkpoint()
                 await self._handle(message)
         except (ProtocolViolation, TemporaryRelationLost) as error:
-            # The stream, or the meaning of the session's table names, cannot be trusted any more: say so and hang up.
+            # The stream, or the meaning of the session's table names, can no longer be trusted. Report that and
+            # disconnect.
             self._client.write(encoder.error_response(error, severity="FATAL"))
             await self._client.flush()
             self._is_handling = False
             await self._client.linger()
 
     async def say_goodbye(self) -> None:
-        """The node stops: tell the client that it has to go on with another one."""
+        """Send a FATAL error that says the node is stopping, so that the client reconnects to another node."""
         error = NodeStopping("terminating connection due to administrator command")
         self._client.write(encoder.error_response(error, severity="FATAL"))
         await self._client.flush()
-        # What it has sent meanwhile would make the system drop this before it was read.
+        # Unread input would make the kernel reset the connection before the client has read the error.
         await self._client.linger()
 
     async def aclose(self) -> None:
-        """Give up portals and everything that runs."""
+        """Close the portals and the session, which cancels any running statement."""
         await self._close_portals()
         await self.session.aclose()
 
@@ -161,7 +165,7 @@ class PostgresConnection:
             return
         try:
             self._at_once.raise_failure()
-            # Bind and Execute first: they are nearly all there is.
+            # Check Bind and Execute first, because nearly all messages are one of them.
             kind = type(message)
             if kind is Bind:
                 await self._bind(message)  # type: ignore[arg-type]
@@ -175,15 +179,16 @@ class PostgresConnection:
             await self._fail(error, message)
         except RecursionError:
             await self._fail(nested_too_deeply("the statement"), message)
-        except Exception:  # the session edge: a bug ends its statement, not the server
+        except Exception:  # a bug must end only its statement, not the server
             job = self.session.running_job_id or "none"
             _log.exception("statement failed unexpectedly, job %s", job)
             await self._fail(InternalError(f"internal error, job {job}"), message)
 
     async def _fail(self, error: CrateError, message: FrontendMessage) -> None:
+        """Fail the statement and send its error. In the extended protocol, skip the following messages until Sync."""
         self._batch = None
         self.session.fail()
-        # The loss of a temporary relation ends the connection, whichever error the statement ran into because of it.
+        # The loss of a temporary relation ends the connection, whichever error it caused in the statement.
         self.session.check_temporary_relations()
         self._client.write(encoder.error_response(error))
         if isinstance(message, Sync):
@@ -259,7 +264,10 @@ class PostgresConnection:
             await self._close_portals()
 
     async def _run(self, compiled: CompiledStatement, parameters: Sequence[object]) -> Result:
-        """Run a statement; of a COPY between table and client the rows are through afterwards."""
+        """Execute a statement and return its result.
+
+        For a COPY from or to the client, all rows have been transferred on return.
+        """
         plan = compiled.plan
         if isinstance(plan, FetchPlan) and plan.is_move and plan.name in self._portals:
             return await self._move(self._portals[plan.name], plan)
@@ -278,7 +286,7 @@ class PostgresConnection:
             self._is_copying = False
 
     async def _move(self, portal: Portal, plan: FetchPlan) -> Result:
-        """A portal is a cursor in PostgreSQL; asyncpg skips rows that way."""
+        """Run MOVE on a portal by skipping rows. PostgreSQL treats portals as cursors, and asyncpg relies on that."""
         count = 1 if plan.direction == "next" else 2**62 if plan.count is None else plan.count
         if (
             portal.compiled is None
@@ -293,12 +301,13 @@ class PostgresConnection:
         return Result(rowcount=(await send_some(self._client, portal, None, count))[0])
 
     async def _next_message(self) -> FrontendMessage:
-        """Wait for the client. Raises ClientGone."""
+        """Wait for the client's next message and return it. Raises ClientGone."""
         while (message := self._at_once.next_message()) is None:
             self._decoder.feed(await self._client.receive())
         return message
 
     def _complete(self, compiled: CompiledStatement, count: int, status: str, result: Result | None) -> None:
+        """Finish the statement, and write its notices, any changed parameters and CommandComplete."""
         self.session.finish()
         if result is not None and (result.notices or result.warnings):
             write_notices(self._client, result, self.session.settings)
@@ -314,6 +323,7 @@ class PostgresConnection:
             self._client.write(encoder.command_complete(command_tag(compiled, count, status)))
 
     async def _ready(self) -> None:
+        """Send ReadyForQuery, after closing the portals unless a transaction block is in progress."""
         if self._portals and self.session.transaction_status != "T":
             await self._close_portals()
         self._client.write(encoder.READY_FOR_QUERY[self.session.transaction_status])
@@ -387,7 +397,10 @@ class PostgresConnection:
         return found
 
     def _describes_batch(self, message: Describe) -> bool:
-        """A Describe of the portal that was just bound is part of its item: the answer, NoData, comes with the others."""
+        """Return True, and record the Describe in the batch, if it targets the batch's open item.
+
+        Its NoData reply is sent with the batch's replies.
+        """
         batch = self._batch
         if batch is None or message.kind != "P" or not batch.is_open or message.name != batch.bind.portal:
             return False
@@ -436,6 +449,7 @@ class PostgresConnection:
         await self._send_portal(portal, compiled, message.row_limit)
 
     async def _begin(self, portal: Portal, compiled: CompiledStatement) -> None:
+        """Execute the portal's statement if it has not been started yet."""
         if portal.result is None:
             portal.status_before = self.session.transaction_status
             portal.statement.mark_used()
@@ -471,7 +485,7 @@ class PostgresConnection:
         try:
             await batch.run(self.session, self._client)
         except Exception:
-            # It is an item of the batch that failed, not the message that ended it: that one is skipped.
+            # The failure belongs to an item of the batch, so the message that ended the batch is skipped.
             self._skips_until_sync = True
             raise
         if self._client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
@@ -501,6 +515,7 @@ class PostgresConnection:
             await portal.aclose()
 
     def _deallocate(self, name: str | None) -> bool:
+        """Remove one prepared statement, or all for None. Return False if the name is unknown."""
         if name is None:
             self._statements.clear()
             return True
@@ -508,6 +523,6 @@ class PostgresConnection:
 
 
 def _ends_transaction(compiled: CompiledStatement) -> bool:
-    """COMMIT and ROLLBACK, which portals do not outlive."""
+    """Return True for COMMIT and ROLLBACK, which close all portals."""
     plan = compiled.plan
     return isinstance(plan, TransactionPlan) and plan.action in ("commit", "rollback")

@@ -1,7 +1,7 @@
-"""Results → DataRows on a client's socket, with back-pressure.
+"""Sends results to a PostgreSQL client as DataRow messages, with back-pressure.
 
-Rows are encoded in chunks; when ``limits.RESULT_CHUNK_BYTES`` wait they are sent, and the next batch is received only
-after the client took them. Big batches are encoded on a worker thread, in slices.
+Rows are encoded in chunks and sent once ``limits.RESULT_CHUNK_BYTES`` are buffered. The next batch is fetched only
+after the client has accepted them. Large batches are encoded in slices on a worker thread.
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ from cratepy.server.slices import rows_per_slice
 from cratepy.server.sockets import ClientSocket
 
 _ROWS_PER_CHUNK = 512
-#: Up to so many rows a loop over values is faster than the dozens of kernels that encode a batch (10 rows: 0.1 : 1.4 ms).
+#: Up to this many rows, a Python loop is faster than the dozens of Arrow kernels that encode a batch (10 rows: 0.1 ms
+#: against 1.4 ms).
 _FEW_ROWS: Final = 64
-#: Values that a batch holds as the text that is sent.
+#: The kinds whose values a batch already holds as the text that is sent.
 _MADE_TEXTS: Final = JSON_KINDS | {"array"}
 
 
 async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) -> int:
-    """Every row of a result; the number of rows."""
+    """Send all rows of a result and return their number."""
     if result.rows is not None:
         rows = result.rows
         if len(rows) <= _ROWS_PER_CHUNK:
@@ -79,9 +80,10 @@ async def _relieve(client: ClientSocket) -> None:
 async def send_some(
     client: ClientSocket, portal: Portal, encoder: RowEncoder | None, row_limit: int
 ) -> tuple[int, bool]:
-    """At most ``row_limit`` rows of a portal; how many, and whether there may be more. Without an encoder they are skipped.
+    """Send at most ``row_limit`` rows of a portal, or skip them if ``encoder`` is None. Return the row count and
+    whether more may follow.
 
-    PostgreSQL suspends a portal as soon as the limit is reached, even if no row is left, and so does this.
+    Like PostgreSQL, this suspends the portal as soon as the limit is reached, even if no row is left.
     """
     result = portal.result
     assert result is not None
@@ -116,7 +118,7 @@ async def send_some(
 
 
 def write_notices(client: ClientSocket, result: Result, settings: SessionSettings) -> None:
-    """Notices and warnings of a statement, unless the client asked for less with client_min_messages."""
+    """Write a result's notices and warnings, except those that ``client_min_messages`` suppresses."""
     try:
         level = (settings.show("client_min_messages") or "notice").lower()
     except CrateError:
@@ -132,7 +134,7 @@ def write_notices(client: ClientSocket, result: Result, settings: SessionSetting
 async def copy_with_notices(
     client: ClientSocket, session: Session, compiled: CompiledStatement, parameters: Sequence[Any]
 ) -> Result:
-    """Run a COPY FROM, and say now and then how far this node is with it."""
+    """Run a COPY FROM, and periodically send the client a notice with this node's progress."""
     is_done = trio.Event()
 
     async def tell() -> None:

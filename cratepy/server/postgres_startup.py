@@ -1,7 +1,7 @@
-"""The start of a PostgreSQL connection: what comes before the first query.
+"""Implements the startup phase of a PostgreSQL connection: TLS negotiation, authentication, session settings and the
+greeting.
 
-In: a client's socket. Out: a session with the client's settings, its greeting written; or nothing, if this was a cancel
-request or a client that must not come in. FATAL errors close the connection (CrateDB leaves some open).
+A FATAL error always closes the connection (CrateDB leaves some open).
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from cratepy.server.session import Session, SessionServices
 from cratepy.server.session_settings import SessionSettings
 from cratepy.server.sockets import ClientSocket
 
-#: A TLS record of a handshake.
+#: The first bytes of a TLS handshake record.
 _TLS_HELLO = b"\x16\x03"
 _OPTION = re.compile(r"(?:-c\s*|--)([A-Za-z_][\w.\-]*)=((?:\\.|[^\s\\])*)\s*")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackendKey:
-    """What a client names a connection by when it asks to cancel its statement."""
+    """The pid and secret with which a client identifies its connection in a cancel request."""
 
     process_id: int
     secret: int
@@ -46,13 +46,14 @@ class BackendKey:
 async def read_startup(
     client: ClientSocket, decoder: FrontendDecoder, tls: ClientTls | None
 ) -> StartupMessage | CancelRequest:
-    """The message that says what the client wants, after TLS if it wants that and there is a certificate.
+    """Read the client's startup message or cancel request. Negotiate TLS first if the client asks for it and there is a
+    certificate.
 
-    Encryption is refused as often as it is asked for (twice at most). Raises ProtocolViolation.
+    Other encryption requests are declined, twice at most. Raises ProtocolViolation.
     """
     first = await client.receive()
     if tls is not None and first.startswith(_TLS_HELLO):
-        await client.start_tls(tls.context, first)  # without asking, as libpq 17 does
+        await client.start_tls(tls.context, first)  # direct TLS, as in libpq 17
         if client.agreed_protocol != "postgresql":
             raise ProtocolViolation("a client that begins with TLS must say that it speaks postgresql (ALPN)")
     else:
@@ -89,7 +90,10 @@ async def authenticate(
     authenticator: Authenticator,
     tls: ClientTls | None,
 ) -> str:
-    """The user that the client has proven to be. Raises Unauthorized, ProtocolViolation, and NotJoined as long as users are not known."""
+    """Authenticate the client and return its user name.
+
+    Raises Unauthorized or ProtocolViolation, and NotJoined while the node does not know the users yet.
+    """
     name = message.parameters.get("user", "")
     if not name:
         raise Unauthorized("no PostgreSQL user name specified in startup packet")
@@ -120,7 +124,7 @@ async def authenticate(
 
 
 async def _read_password(client: ClientSocket, decoder: FrontendDecoder) -> bytes:
-    """What the client answers to a request for its password."""
+    """Flush the authentication request and return the data of the client's password message."""
     await client.flush()
     while (message := decoder.next_message()) is None:
         decoder.feed(await client.receive())
@@ -137,7 +141,7 @@ def _text(data: bytes) -> str:
 
 
 def open_session(message: StartupMessage, services: SessionServices, user: str, client: ClientSocket) -> Session:
-    """The session the client asked for. Raises errors of its settings."""
+    """Create a session with the settings of the startup message. Raises a CrateError for an invalid setting."""
     parameters = dict(message.parameters)
     parameters.pop("user")
     session = Session(
@@ -148,8 +152,8 @@ def open_session(message: StartupMessage, services: SessionServices, user: str, 
         is_encrypted=client.is_encrypted,
     )
     database = parameters.pop("database", "")
-    # CrateDB takes the database for the default schema. ``crate`` is what current_database() says and what psql asks
-    # for when it is told nothing: it stands for the catalog, not for a schema of that name.
+    # CrateDB uses the database name as the default schema. The name ``crate`` is an exception: current_database()
+    # returns it and psql sends it by default, so it means the catalog and not a schema.
     if database and database != CATALOG_NAME:
         session.settings.set("search_path", [quoted_name(database)])
     parameters.pop("replication", None)
@@ -160,7 +164,10 @@ def open_session(message: StartupMessage, services: SessionServices, user: str, 
 
 
 def _apply_options(options: str, settings: SessionSettings) -> None:
-    """``-c name=value`` and ``--name=value``, a backslash before a blank or backslash that is part of the value."""
+    """Apply the ``-c name=value`` and ``--name=value`` settings of the ``options`` parameter.
+
+    A backslash escapes a space or a backslash.
+    """
     position = 0
     text = options.strip()
     while position < len(text):
@@ -172,7 +179,7 @@ def _apply_options(options: str, settings: SessionSettings) -> None:
 
 
 def greet(client: ClientSocket, message: StartupMessage, session: Session, key: BackendKey) -> None:
-    """Everything from AuthenticationOk to ReadyForQuery."""
+    """Write the messages that follow a successful login, from AuthenticationOk to ReadyForQuery."""
     if message.minor > 0 or message.unrecognized:
         client.write(encoder.negotiate_protocol_version(message.unrecognized))
     client.write(encoder.AUTHENTICATION_OK)
@@ -202,7 +209,7 @@ def greet(client: ClientSocket, message: StartupMessage, session: Session, key: 
 
 
 async def refuse(client: ClientSocket, error: CrateError) -> None:
-    """Say FATAL; the caller closes."""
+    """Send a FATAL error to the client. The caller closes the connection."""
     client.write(encoder.error_response(error, severity="FATAL"))
     await client.flush()
     await client.linger()

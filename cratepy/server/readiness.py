@@ -1,12 +1,13 @@
-"""``GET /health/ready``: whether a node should get requests, at the level that a load balancer or an operator asks for.
+"""Decides for ``GET /health/ready`` whether a node should receive requests, at the level that a load balancer or an
+operator asks for.
 
-In: the cluster service and a level. Out: a status and the reason. Levels, each including those before it:
+Each level includes the ones before it:
 
-    joined      (default) the node answers reads: it has applied a committed state since it started, and has a master if
-                ``cluster.no_master_block`` refuses reads without one
-    master      it knows a master: writes and changes of tables are taken
-    primaries   every shard has a started primary: every row can be read
-    green       every table has all the copies it asks for: ``sys.health`` has nothing that is YELLOW or RED
+- ``joined`` (default): the node serves reads. It has applied a committed state since it started, and it has a master if
+  ``cluster.no_master_block`` refuses reads without one.
+- ``master``: it knows a master, so it accepts writes and schema changes.
+- ``primaries``: every shard has a started primary, so every row can be read.
+- ``green``: every table has all its replicas, so ``sys.health`` has nothing YELLOW or RED.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ LEVELS: Final = ("joined", "master", "primaries", "green")
 
 
 class ClusterFacts(Protocol):
-    """What is asked of the cluster service."""
+    """The subset of the cluster service that the readiness check reads."""
 
     @property
     def is_joined(self) -> bool: ...
@@ -33,7 +34,7 @@ class ClusterFacts(Protocol):
 
 
 def unready_reason(cluster: ClusterFacts, level: str) -> str | None:
-    """Why the node is not ready at a level of :data:`LEVELS`; None if it is."""
+    """Return the reason why the node is not ready at a level of :data:`LEVELS`, or None if it is ready."""
     wanted = LEVELS.index(level)
     if not cluster.is_joined:
         return "the node has not joined the cluster"

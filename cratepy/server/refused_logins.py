@@ -1,6 +1,6 @@
-"""The log of logins that were refused: who tries to get in is seen, and cannot fill the disk with it.
+"""Logs refused logins with a rate limit, so that attempts are visible but cannot fill the disk.
 
-In: a client's address and what it was told. Out: so many lines a minute; of the rest, how many there were.
+A limited number of lines is written per minute, and the remaining refusals are reported as a count.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ log = logging.getLogger("cratepy.node")
 
 
 class RefusedLogins:
-    """Of one node, on both ports."""
+    """The rate-limited log of a node's refused logins, shared by both client ports."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -1,7 +1,9 @@
-"""Removes old rows and makes old partitions read-only, on the master, as the tables' settings say (:mod:`cratepy.model.retention`).
+"""Applies the tables' retention settings (:mod:`cratepy.model.retention`) on the master: removes old rows and makes old
+partitions read-only.
 
-Where partitions tell the time, whole ones are dropped once their newest possible row is too old. Elsewhere a DELETE is run, which
-is in ``sys.jobs`` as any other. Nothing is remembered between two rounds, so another master simply goes on.
+If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
+Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. No state is kept between rounds, so a new
+master simply continues.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ _WRITE_BLOCK: Final = "blocks.write"
 
 
 class RetentionSchedule:
-    """See the module."""
+    """The background task that enforces retention policies while this node is the master."""
 
     def __init__(self, cluster: ClusterService, services: SessionServices) -> None:
         self._cluster = cluster
@@ -40,7 +42,7 @@ class RetentionSchedule:
         self._clock = services.clock
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Apply the policy of every table once per ``cluster.retention.interval``, until cancelled."""
         last = self._clock.monotonic()
         while True:
             await trio.sleep(limits.RETENTION_WATCH_S)
@@ -64,9 +66,13 @@ class RetentionSchedule:
             if policy.read_only_after_ms is not None:
                 await self._block(entry.definition, policy, self._clock.wall_ms() - policy.read_only_after_ms)
         except CrateError as error:
-            logger.warning("retention of %s is tried again later: %s", entry.definition.name, error.message)
+            logger.warning("retention of %s failed, will retry: %s", entry.definition.name, error.message)
 
     def _older(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> list[TableDefinition] | None:
+        """Return the partitions, except exempt ones, whose rows are all older than ``bound_ms``.
+
+        Return None if the partitioning does not determine the time.
+        """
         state = self._cluster.state
         columns = compile_partition_columns(table, state=state, fold=fold, new_id=self._clock.new_id)
         uuids = partitions_before(state, table.uuid, columns, policy.column, bound_ms)
@@ -75,6 +81,7 @@ class RetentionSchedule:
         return [partition for uuid in uuids if not _is_held(partition := state.tables[uuid].definition)]
 
     async def _remove(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+        """Remove the rows older than ``bound_ms``, by dropping partitions if possible and with a DELETE otherwise."""
         partitions = self._older(table, policy, bound_ms)
         if partitions is None:
             await self._delete_rows(table, policy, bound_ms)
@@ -92,7 +99,7 @@ class RetentionSchedule:
         try:
             compiled = await session.compile(f"DELETE /* retention */ FROM {schema}.{name} WHERE {column} < {bound_ms}")
             if isinstance(compiled.plan, DeletePlan) and compiled.plan.table_uuid == table.uuid:
-                # Not to be compiled again by its text: after a swap the name is another table's.
+                # Never recompile it from its text: after a swap, the name belongs to another table.
                 result = await session.execute(msgspec.structs.replace(compiled, may_recompile=False))
                 if result.rowcount:
                     logger.info("retention has deleted %d rows of %s", result.rowcount, table.name)
@@ -100,10 +107,13 @@ class RetentionSchedule:
             await session.aclose()
 
     async def _block(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+        """Set ``blocks.write`` on the partitions older than ``bound_ms``, unless they already have that setting."""
         partitions = self._older(table, policy, bound_ms)
         if partitions is None:
             logger.warning(
-                "no partition of %s becomes read-only: none tells the time of %s", table.name, policy.column.name
+                "cannot make old partitions of %s read-only: its partition values do not determine the time in column %s",
+                table.name,
+                policy.column.name,
             )
         for partition in partitions or ():
             if _WRITE_BLOCK not in partition.settings:
@@ -114,6 +124,6 @@ class RetentionSchedule:
 
 
 def _is_held(definition: TableDefinition) -> bool:
-    """Whether retention leaves a table or partition alone."""
+    """Return True if retention must skip the table or partition because it is read-only, closed or being restored."""
     is_read_only = definition.settings.get("blocks.read_only") is True
     return is_read_only or definition.is_closed or definition.restored_from is not None

@@ -1,9 +1,12 @@
-"""One client's session, the same for every protocol: settings, transaction status, cursors, running statements.
+"""Defines a client's session, which is the same for every protocol: settings, transaction status, cursors and the
+running statement.
 
-In: compiled statements and parameter values. Out: Results. Plans that only touch the session (SET, SHOW, BEGIN, FETCH…)
-are ``session_plans``; everything else goes to the execution service with a StatementContext. There are no transactions: BEGIN
-and COMMIT keep the status that clients expect to see, and ROLLBACK warns if rows were written since BEGIN (CrateDB
-refuses ROLLBACK, which breaks most PostgreSQL drivers). The parse cache is in ``compiling``, portals are PostgreSQL's own.
+Plans that affect only the session (SET, SHOW, BEGIN, FETCH and so on) are handled in ``session_plans``. All others go
+to the execution service with a StatementContext. The plan cache is in ``compiling``, and portals belong to the
+PostgreSQL protocol.
+
+There are no transactions. BEGIN and COMMIT maintain the status that clients expect, and ROLLBACK warns if rows were
+written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL drivers.)
 """
 
 from __future__ import annotations
@@ -88,7 +91,7 @@ from cratepy.sql.session_view import SessionView
 
 _T = TypeVar("_T")
 
-#: Plans of which executions with other parameters can be run as one bulk.
+#: The plans whose executions with different parameters can be combined into one bulk write.
 BULK_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan)
 _WRITE_PLANS: Final = (
     InsertPlan,
@@ -105,9 +108,9 @@ _WRITE_PLANS: Final = (
     SubscribePlan,
     ImportSchemaPlan,
 )
-#: Statements whose texts may name passwords and keys.
+#: The plans whose SQL text may contain passwords or keys.
 _PLANS_WITH_SECRETS: Final = (ExplainPlan, RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
-#: Settings that may change a plan; only these are shown to the compiler and part of the cache's key.
+#: The settings that can change a plan. Only these are passed to the compiler and included in the cache key.
 _PLANNING_SETTINGS: Final = frozenset(
     {
         "error_on_unknown_object_key",
@@ -121,7 +124,7 @@ _PLANNING_SETTINGS: Final = frozenset(
 
 
 class Execution(Protocol):
-    """The part of ``execution.service.ExecutionService`` that sessions use."""
+    """The subset of ``execution.service.ExecutionService`` that sessions use."""
 
     def start(
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
@@ -156,13 +159,13 @@ class Execution(Protocol):
     def note_refused(self, context: StatementContext, error: CrateError) -> None: ...
 
 
-#: Values of expressions without columns (``execution.engine.constants.constant_values``).
+#: Evaluates expressions that have no columns (``execution.engine.constants.constant_values``).
 ConstantValues = Callable[[Sequence[Expression], StatementContext], list[Any]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionServices:
-    """What sessions are given of their node."""
+    """The services of a node that its sessions use."""
 
     clock: Clock
     cluster: ClusterView
@@ -170,20 +173,26 @@ class SessionServices:
     compiler: Compiler
     constant_values: ConstantValues | None = None
     sequences: Sequences | None = None
-    #: See :class:`Outside`.
+    #: The bodies of the HTTP uploads in progress, shared with :class:`ExternalAccessPolicy`.
     uploads: dict[str, bytes] = field(default_factory=dict)
-    #: What the sessions of this node have written in blocks that they have committed.
+    #: The tables that this node's sessions have written in committed transaction blocks.
     committed: UnseenWrites = field(default_factory=UnseenWrites)
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
 
 
 def default_authenticator(services: SessionServices) -> Authenticator:
-    """By CrateDB's rules: ``crate`` is trusted on this machine, others need passwords."""
+    """Return an authenticator with CrateDB's default rules: ``crate`` is trusted on this machine, and other users need
+    passwords.
+    """
     return Authenticator(roles=lambda: services.cluster.state.roles, clock=services.clock)
 
 
 class Session:
-    """See the module. ``aborts_transactions``: an error inside BEGIN … COMMIT blocks until ROLLBACK (PostgreSQL)."""
+    """The state of one client, and the methods that compile and run its statements.
+
+    If ``aborts_transactions`` is set, an error inside BEGIN … COMMIT rejects all statements until ROLLBACK, as in
+    PostgreSQL.
+    """
 
     def __init__(
         self,
@@ -196,7 +205,7 @@ class Session:
         is_encrypted: bool = False,
     ) -> None:
         self.services = services
-        #: Who has logged in, and who the statements are from: another one after SET SESSION AUTHORIZATION.
+        #: The user who logged in, and the user that statements run as. They differ after SET SESSION AUTHORIZATION.
         self.login_user = self.user = user
         self.protocol = protocol
         self.client_address = client_address
@@ -208,19 +217,19 @@ class Session:
         #: ``I`` idle, ``T`` in a transaction block, ``E`` in a failed one.
         self.transaction_status = "I"
         self.cursors: dict[str, Cursor] = {}
-        #: The job of the statement that runs, for cancel requests.
+        #: The job id of the running statement, for cancel requests.
         self.running_job_id: str | None = None
         self._aborts_transactions = aborts_transactions
         self.block = TransactionBlock()
-        #: Made by PREPARE, by name.
+        #: The statements created by SQL PREPARE, by name.
         self.prepared: dict[str, PreparePlan] = {}
-        #: See :class:`StatementContext`.
+        #: The sequence values that this session allocated last, as passed to :class:`StatementContext`.
         self.drawn: dict[str, int] = {}
         self.backend_pid = -1
         self.traceparent = ""
-        #: Ends the connection; PostgreSQL's listener sets it.
+        #: Closes the connection. The PostgreSQL listener sets it.
         self.terminate: Callable[[], None] = lambda: None
-        #: Who holds prepared statements; called with a name, or None for all.
+        #: Removes a protocol-level prepared statement by name, or all of them for None.
         self.deallocate: Callable[[str | None], bool] = lambda name: False
         #: None until the session creates its first temporary table or view.
         self.temporary_relations: TemporaryRelations | None = None
@@ -235,11 +244,14 @@ class Session:
             self.settings.set(name, value)
 
     def on_deallocate(self, deallocate: Callable[[str | None], bool]) -> None:
-        """Say who holds prepared statements; called with a name or None for all."""
+        """Register the callback that removes a protocol-level prepared statement by name, or all of them for None."""
         self.deallocate = deallocate
 
     def become(self, user: str | None) -> None:
-        """SET SESSION AUTHORIZATION; None: who has logged in. Raises Unauthorized, RoleUnknown."""
+        """Run SET SESSION AUTHORIZATION.
+
+        None switches back to the user who logged in. Raises Unauthorized or RoleUnknown.
+        """
         user = self.login_user if user is None else user
         if user != self.login_user and self.login_user != SUPERUSER:
             raise Unauthorized(f'User "{self.login_user}" may not set the session authorization to another user')
@@ -252,6 +264,7 @@ class Session:
     # --- compiling ---------------------------------------------------------------------------------------------------
 
     def _derive(self) -> None:
+        """Recompute the compiler's view of the session and the plan cache key if the settings have changed."""
         if self._derived_version != self.settings.version:
             changed = self.settings.changed_values
             planning: dict[str, SettingValue] = {
@@ -277,7 +290,7 @@ class Session:
 
     @property
     def view_key(self) -> tuple[Any, ...]:
-        """What a plan depends on in this session."""
+        """The session's part of the plan cache key: the user, search path and settings that a plan depends on."""
         self._derive()
         return self._view_key
 
@@ -289,7 +302,11 @@ class Session:
         origin: tuple[str, int] | None = None,
         files: Mapping[FileCall, FileTable] = {},
     ) -> CompiledStatement:
-        """One statement, from the node's cache or new. ``files``: those that were looked at for it."""
+        """Compile one statement, or take it from the node's plan cache.
+
+        If it reads files, they are inspected and the statement is compiled again. ``files`` holds those inspected so
+        far.
+        """
         self.check_temporary_relations()
         self._derive()
         view = replace(self._view, files=files) if files else self._view
@@ -323,7 +340,8 @@ class Session:
         """Run a slow compilation on a worker thread, as a job that is listed in sys.jobs and can be stopped."""
         compiler = self.services.compiler
         if len(text) > limits.COMPILE_INLINE_CHARS_MAX:
-            context = await trio.to_thread.run_sync(self._unplanned, text)  # Masking a long text takes time, too.
+            # Masking secrets in a long text is slow too.
+            context = await trio.to_thread.run_sync(self._unplanned, text)
         else:
             context = self._unplanned(text)
         outer_job_id, self.running_job_id = self.running_job_id, context.job_id
@@ -334,6 +352,7 @@ class Session:
             self.running_job_id = outer_job_id
 
     def _begin_temporary_schema(self) -> bool:
+        """Give the session a temporary schema. Return False if it already has one or cannot have one."""
         cluster = self.services.cluster
         node = cluster.state.nodes.get(cluster.node_id)
         if self.protocol == "http" or node is None or self.settings.temporary_schema is not None:
@@ -349,11 +368,14 @@ class Session:
             self.temporary_relations.check(self.services.cluster.state)
 
     async def split(self, text: str) -> list[tuple[int, str]]:
-        """The statements of a text with their offsets; several are checked for syntax before the first may run."""
+        """Split SQL text into (offset, statement) pairs, and translate it if the session uses another dialect.
+
+        If there are several statements, the syntax of all is checked before the first runs.
+        """
         dialect = self.settings.changed_values.get(SQL_DIALECT, "crate")
         if dialect != "crate":
             if len(text) > limits.STATEMENT_CHARS_MAX:
-                # Read as our own SQL, its strings could end in other places.
+                # Do not fall back to our own dialect, in which its strings could end in different places.
                 raise StatementTooComplex(f"A text in {dialect} has at most {limits.STATEMENT_CHARS_MAX} characters")
             translated = await self._compile_as_job(text, lambda: _translated(text, str(dialect)))
             if translated is not None:
@@ -368,11 +390,12 @@ class Session:
         return pieces
 
     def _note_refused(self, text: str, error: CrateError) -> None:
-        """A statement that never became a plan is in sys.jobs_log, too."""
-        if not isinstance(error, JobKilled):  # A compilation that was stopped is logged under the id of its job.
+        """Record a statement that failed to compile in ``sys.jobs_log``."""
+        if not isinstance(error, JobKilled):  # A cancelled compilation is logged under its own job id.
             self.services.execution.note_refused(self._unplanned(text), error)
 
     def _unplanned(self, text: str) -> StatementContext:
+        """Return a new job context, with secrets masked, for a statement that has no plan yet."""
         services = self.services
         shown, secrets = split_secrets(text[: limits.STATEMENT_CHARS_MAX])
         return StatementContext(
@@ -390,9 +413,10 @@ class Session:
     async def execute(
         self, compiled: CompiledStatement, parameters: Sequence[Any] = (), *, is_refreshed: bool = False
     ) -> Result:
-        """Run one statement. The caller drains or closes the Result and calls :meth:`finish` when it is done with it.
+        """Run one statement. The caller must drain or close the Result, and then call :meth:`finish`.
 
-        ``is_refreshed``: it sees all that anybody has written before.
+        If ``is_refreshed`` is set, the tables it reads are refreshed first, so that it sees all earlier writes of any
+        client.
         """
         self.check_temporary_relations()
         plan_type = type(compiled.plan)
@@ -414,7 +438,7 @@ class Session:
                 result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
             except CrateError:
                 if isinstance(compiled.plan, (*BULK_PLANS, CopyFromPlan, ChainPlan)):
-                    self._note_write(compiled.plan)  # Some of its rows may be written.
+                    self._note_write(compiled.plan)  # Some of its rows may have been written.
                 raise
             self._take_over(context, compiled.plan)
         if compiled.notices:
@@ -422,14 +446,15 @@ class Session:
         return result
 
     def _check_writable(self, compiled: CompiledStatement) -> None:
-        """Raises ReadOnlyTransaction."""
+        """Raise ReadOnlyTransaction if the statement writes and the session is read-only."""
         if self.settings.is_read_only and isinstance(compiled.plan, _WRITE_PLANS):
             raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
 
     def start(self, compiled: CompiledStatement, parameters: Sequence[Any], on_answer: OnAnswer) -> Answer | Unanswered:
-        """Answer or begin a statement without waiting, as ``Execution.start``; if it needs a task, :meth:`execute` it.
+        """Complete or start a statement without waiting, like ``Execution.start``. Raises CrateError.
 
-        The caller calls :meth:`finish` or :meth:`fail` when ``on_answer`` is called. Raises CrateError.
+        If this returns NEEDS_TASK, the caller must use :meth:`execute` instead. If it returns PENDING, the caller calls
+        :meth:`finish` or :meth:`fail` once ``on_answer`` is called.
         """
         assert self.transaction_status != "E"
         self.check_temporary_relations()
@@ -450,7 +475,11 @@ class Session:
         return outcome
 
     def _unseen(self, plan: Plan) -> list[tuple[set[str], str]]:
-        """What has to be refreshed before the statement: see :meth:`UnseenWrites.searched_by`."""
+        """Return the tables that must be refreshed so that the statement sees this session's writes and committed
+        transaction blocks.
+
+        Each table's uuid comes with the set in which to record the refresh.
+        """
         own, committed = self._written, self.services.committed
         if not (own.tables or committed.tables) or is_by_key(plan) or self.protocol == "http":
             return []
@@ -459,7 +488,9 @@ class Session:
         return [*own.searched_by(plan), *committed.searched_by(plan)]
 
     def _take_over(self, context: StatementContext, plan: Plan) -> None:
-        """What a statement that was run leaves in its session."""
+        """Apply an executed statement's effects to the session: changed settings, written tables and temporary
+        relations.
+        """
         for name, (value, is_local) in context.written_settings.items():
             if not is_local:
                 self.settings.set(name, value)
@@ -471,10 +502,13 @@ class Session:
                 self.temporary_relations.record(plan.command, self.services.cluster.state)
 
     def _note_write(self, plan: Plan) -> None:
+        """Record the tables that a plan writes, for read-your-writes and for the transaction block."""
         if self.transaction_status != "I":
             self.block.writes += 1
         if self.protocol == "http":
-            return  # Whoever writes much over HTTP would pay for it with each search: there a request asks for it.
+            # Otherwise an HTTP client that writes a lot would pay for a refresh on each query. There, a request asks
+            # for one.
+            return
         if isinstance(plan, InsertPlan | UpdatePlan | DeletePlan | CopyFromPlan):
             self._written.add(plan.table_uuid)
             if self.transaction_status != "I":
@@ -488,7 +522,10 @@ class Session:
     async def execute_bulk(
         self, compiled: CompiledStatement, parameter_rows: Sequence[Sequence[Any]], *, stops_at_error: bool = False
     ) -> list[BulkItem]:
-        """Run one INSERT, UPDATE or DELETE for many rows of parameters; with ``stops_at_error`` until one fails."""
+        """Run one INSERT, UPDATE or DELETE for many rows of parameters.
+
+        With ``stops_at_error``, stop at the first row that fails.
+        """
         assert isinstance(compiled.plan, BULK_PLANS)
         self.check_temporary_relations()
         if self.transaction_status == "E":
@@ -509,12 +546,12 @@ class Session:
         return items
 
     def context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
-        """A new job's context; from now on a cancel request stops this job."""
+        """Create the context of a new job for the statement, and make that job the target of cancel requests."""
         self._derive()
         services = self.services
         job_id = services.clock.new_id()
         self.running_job_id = self.last_job_id = job_id
-        # What reads files or defines something is never cached.
+        # Statements that read files or define objects are never cacheable.
         has_secrets = not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS)
         text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
         self.last_statement = text
@@ -540,23 +577,26 @@ class Session:
         )
 
     def finish(self) -> None:
-        """The statement and its Result are done with."""
+        """Record that the current statement has ended and its Result is no longer in use."""
         self.running_job_id = None
 
     def fail(self) -> None:
-        """A statement failed: inside a transaction block that block has failed."""
+        """Record that the current statement has failed.
+
+        This aborts an open transaction block, if the protocol does that.
+        """
         self.running_job_id = None
         if self.transaction_status == "T" and self._aborts_transactions:
             self.transaction_status = "E"
 
     def cancel(self) -> bool:
-        """Stop the statement that runs, at the wish of its client."""
+        """Cancel the running statement at the client's request. Return False if there is none."""
         if self.running_job_id is None:
             return False
         return self.services.execution.cancel(self.running_job_id, JobKilled("canceling statement due to user request"))
 
     async def aclose(self) -> None:
-        """End of the connection: nothing of the session goes on running."""
+        """Close the session: cancel its running statement, unregister it and close its cursors."""
         if self.running_job_id is not None:
             self.services.execution.cancel(self.running_job_id, JobKilled(CLIENT_HUNG_UP))
             self.running_job_id = None
@@ -564,7 +604,10 @@ class Session:
         await self.close_cursors()
 
     def columns_of(self, compiled: CompiledStatement) -> tuple[OutputColumn, ...] | None:
-        """The result columns, for Describe: a FETCH has those of its cursor."""
+        """Return a statement's result columns for Describe, or None if it returns no rows.
+
+        A FETCH has the columns of its cursor.
+        """
         plan = compiled.plan
         if isinstance(plan, FetchPlan) and not plan.is_move:
             cursor = self.cursors.get(plan.name)
@@ -574,14 +617,14 @@ class Session:
         return compiled.columns
 
     async def close_cursors(self, *, holdable: bool = True) -> None:
-        """Close all cursors, or all that end with their transaction."""
+        """Close the session's cursors. With ``holdable=False``, those declared WITH HOLD stay open."""
         for name in list(self.cursors):
             if holdable or not self.cursors[name].is_holdable:
                 await self.cursors.pop(name).aclose()
 
 
 def check_parameter_count(given: int, wanted: int) -> None:
-    """A statement has a value for each of its parameters. Raises SQLParseError."""
+    """Raise SQLParseError if fewer values are given than the statement has parameters."""
     if wanted > given:
         raise SQLParseError(
             f"The query contains a parameter placeholder ${wanted}, but there are only {given} parameter values"
@@ -589,10 +632,11 @@ def check_parameter_count(given: int, wanted: int) -> None:
 
 
 def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_status: str) -> str:
-    """The command tag with its count. ``transaction_status`` is the one before the statement ran.
+    """Return the command tag of a completed statement, with its row count. ``transaction_status`` is the status before
+    the statement ran.
 
-    Transaction words stand alone, as in PostgreSQL; everything else is CrateDB's word and count. The count of DDL that
-    has none is left out (CrateDB: ``ALTER -2``).
+    Transaction commands have no count, as in PostgreSQL. All other tags are CrateDB's word and count, but DDL without a
+    count omits it (CrateDB sends ``ALTER -2``).
     """
     plan = compiled.plan
     tag = compiled.tag

@@ -1,4 +1,8 @@
-"""Calls the functions that no executor can, because they wait for the master or act on other sessions: see :class:`SessionCallsPlan`."""
+"""Evaluates the functions that executors cannot, because they wait for the master or act on other sessions.
+
+These are ``nextval``, ``setval``, ``pg_cancel_backend`` and ``pg_terminate_backend``, planned as a
+:class:`SessionCallsPlan`.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +25,7 @@ if TYPE_CHECKING:
 
 
 async def run_session_calls(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Run the plan's query, and replace the encoded arguments in each row with the results of the function calls."""
     plan = compiled.plan
     assert isinstance(plan, SessionCallsPlan)
     context = session.context(compiled, parameters)
@@ -51,7 +56,10 @@ async def _call(session: Session, context: StatementContext, name: str, argument
 
 
 def _signal(session: Session, pid: int, *, terminates: bool) -> bool:
-    """Whether this node has a session with that pid."""
+    """Cancel the statement of the local session with this pid, or terminate that session.
+
+    Return False if there is no such session.
+    """
     other = next((one for one in session.services.sessions if one.backend_pid == pid > 0), None)
     if other is None:
         return False

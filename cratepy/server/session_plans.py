@@ -1,7 +1,7 @@
-"""The plans that only touch the session: SET, SHOW, transactions, cursors, DEALLOCATE, the text of EXPLAIN.
+"""Executes the plans that affect only the session: SET, SHOW, transactions, cursors, DEALLOCATE and the text of
+EXPLAIN.
 
-In: a session, a compiled statement of one of these kinds, parameter values. Out: Results. A module of its own because the session
-itself is about running what everybody runs; whoever asks for a plan of ``SESSION_PLANS`` gets its handler from here.
+``SESSION_PLANS`` maps each such plan type to its handler.
 """
 
 from __future__ import annotations
@@ -73,6 +73,7 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
 
 
 def _constant(session: Session, expression: Expression, compiled: CompiledStatement, parameters: Sequence[Any]) -> Any:
+    """Evaluate the value expression of a SET statement."""
     if isinstance(expression, Literal):
         return expression.value
     if isinstance(expression, Cast) and isinstance(expression.argument, Literal):
@@ -107,6 +108,7 @@ async def _show(session: Session, compiled: CompiledStatement, parameters: Seque
 
 
 async def _copy_stream(_session: Session, _compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Reject COPY FROM STDIN or TO STDOUT. A PostgreSQL connection handles these before they reach the session."""
     raise UnsupportedFeature("COPY FROM STDIN and TO STDOUT need a client that speaks PostgreSQL's protocol")
 
 
@@ -130,7 +132,7 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
         reads_catalog=compiled.reads_catalog,
     )
     context = session.context(query, parameters)
-    # No timeout: it is for statements, and the cursor lives on after DECLARE.
+    # No statement timeout applies, because the cursor outlives its DECLARE.
     result = await session.services.execution.execute(query, context, timeout_s=None)
     session.cursors[plan.name] = Cursor(
         result,
@@ -150,7 +152,7 @@ async def _fetch(session: Session, compiled: CompiledStatement, parameters: Sequ
     cursor = session.cursors.get(plan.name)
     if cursor is None:
         raise CursorUnknown(f"No cursor named `{plan.name}` available")
-    # The cursor's job does the work: a cancel request during FETCH is meant for it.
+    # The cursor's job does the work, so a cancel request during FETCH must target it.
     session.running_job_id = cursor.job_id
     rows = await cursor.fetch(plan)
     session.finish()

@@ -1,8 +1,8 @@
-"""The settings of one session: SET, RESET, SHOW, and what of them the rest of the node sees.
+"""Stores and validates the settings of one session, for SET, RESET and SHOW.
 
-In: names and values as clients write them. Out: values as SHOW prints them; the search path; the statement timeout; the
-settings that differ from their defaults, for the compiler and for ``StatementContext``. Unknown names are accepted, as
-in CrateDB, and kept, so that SHOW answers what was set. Behaviour: CrateDB's SessionSettingRegistry (captured).
+It also derives the search path, the statement timeout, and the non-default settings that the compiler and
+``StatementContext`` receive. As in CrateDB, unknown names are accepted. They are stored, so that SHOW returns what was
+set. The behaviour follows captured output of CrateDB's SessionSettingRegistry.
 """
 
 from __future__ import annotations
@@ -36,34 +36,39 @@ _DURATION_MS: Final[dict[str, float]] = {
     "": 1, "ms": 1, "msec": 1, "millisecond": 1, "s": 1000, "sec": 1000, "second": 1000,
     "m": 60_000, "min": 60_000, "minute": 60_000, "h": 3_600_000, "hour": 3_600_000, "d": 86_400_000, "day": 86_400_000,
 }  # fmt: skip
-#: Settings with which the same text may give another plan.
+#: The time zone names that mean UTC.
 _UTC_NAMES: Final = frozenset(
     {"utc", "gmt", "z", "zulu", "etc/utc", "default", "local", "0", "00:00", "+00:00", "-00:00"}
 )
 
 
 class SessionSettings:
-    """Values by lower-case name; only what was set is kept."""
+    """The settings of one session, by lower-case name. Only values that were set are stored."""
 
     def __init__(self, *, has_styles: bool = False) -> None:
-        """``has_styles``: the protocol writes times as DateStyle and IntervalStyle say."""
+        """Create default settings. ``has_styles`` is True if the protocol formats times according to DateStyle and
+        IntervalStyle.
+        """
         self._has_styles = has_styles
-        #: None: the usual ones.
+        #: The date and interval styles, or None for the defaults.
         self.styles: Styles | None = None
         self._reported_styles: Styles | None = None
         self._values: dict[str, str] = {}
-        #: The values that SET LOCAL hides until the end of the block; None: the default.
+        #: The values that SET LOCAL overrides until the transaction block ends. None stands for the default.
         self._hidden: dict[str, str | None] = {}
-        #: Where the session's temporary tables are, once it has made one. It is searched first.
+        #: The schema of the session's temporary tables, once it has created one. It comes first in the search path.
         self.temporary_schema: str | None = None
-        #: Rises with every change, so that whoever derives something knows when to do it again.
+        #: Increases with every change, so that derived values can be recomputed.
         self.version = 0
         self.search_path: tuple[str, ...] = DEFAULT_SEARCH_PATH
         self.statement_timeout_s: float | None = None
         self.is_read_only = False
 
     def set(self, name: str, value: Any) -> str | None:
-        """SET: ``value`` is a SQL value, a list of them, or None for DEFAULT. Gives a notice or None."""
+        """Validate and store a setting.
+
+        ``value`` is a SQL value, a list of them, or None for DEFAULT. Return a notice for the client, or None.
+        """
         name = name.lower()
         self._hidden.pop(name, None)
         if value is None:
@@ -80,7 +85,7 @@ class SessionSettings:
         if name == "optimizer":
             self._set_optimizer(text)
         elif name == "timezone":
-            # Zones are not kept per session: values are UTC. Saying so beats wrong times.
+            # Sessions have no time zone and values are in UTC. A notice is better than silently wrong times.
             if text.strip().lower().strip("'") not in _UTC_NAMES:
                 notice = f"time zone {text} is ignored, sessions are always in UTC"
         elif name == "datestyle" and self._has_styles:
@@ -96,7 +101,7 @@ class SessionSettings:
         return notice
 
     def set_local(self, name: str, value: Any) -> str | None:
-        """As :meth:`set`, until :meth:`end_local`."""
+        """Change a setting like :meth:`set`, but only until :meth:`end_local` is called."""
         hidden, before = dict(self._hidden), dict(self._values)
         notice = self.set(name, value)
         changed = (key for key in before | self._values if before.get(key) != self._values.get(key))
@@ -104,13 +109,16 @@ class SessionSettings:
         return notice
 
     def end_local(self) -> None:
+        """Restore the values that SET LOCAL has overridden."""
         if self._hidden:
             self._values = {name: text for name, text in (self._values | self._hidden).items() if text is not None}
             self._hidden = {}
             self._changed()
 
     def unreported_styles(self) -> tuple[tuple[str, str], ...]:
-        """The parameters that the client has not been told since the styles have changed. From now on it counts as told."""
+        """Return DateStyle and IntervalStyle as (name, value) pairs if they have changed since the last call, and mark
+        them as reported.
+        """
         if self.styles == self._reported_styles:
             return ()
         self._reported_styles, styles = self.styles, self.styles or Styles()
@@ -126,7 +134,7 @@ class SessionSettings:
                 self._values[definition.name] = _boolean(text)
 
     def reset(self, name: str | None) -> None:
-        """RESET; None resets all."""
+        """Reset a setting to its default, or all settings if ``name`` is None."""
         if name is None:
             self._values.clear()
         elif name.lower() == "optimizer":
@@ -136,7 +144,7 @@ class SessionSettings:
         self._changed()
 
     def show(self, name: str) -> str | None:
-        """SHOW: the value, None if it has none; raises SettingUnknown."""
+        """Return a setting's value as SHOW prints it, or None if it has none. Raises SettingUnknown."""
         lowered = name.lower()
         if lowered in self._values:
             return self._values[lowered]
@@ -147,7 +155,7 @@ class SessionSettings:
         raise SettingUnknown(f"Unknown session setting name '{name}'.")
 
     def show_all(self) -> list[tuple[str, str | None, str]]:
-        """SHOW ALL: name, value, description."""
+        """Return the rows of SHOW ALL: name, value and description."""
         return [
             (definition.name, self._values.get(definition.name, definition.default), definition.description)
             for definition in SETTINGS
@@ -155,7 +163,7 @@ class SessionSettings:
 
     @property
     def changed_values(self) -> dict[str, SettingValue]:
-        """Values that differ from the defaults, booleans and integers as such."""
+        """The settings that differ from their defaults, with booleans and integers converted from strings."""
         found: dict[str, SettingValue] = {}
         for name, text in self._values.items():
             definition = DEFINITIONS.get(name)
@@ -170,6 +178,7 @@ class SessionSettings:
         return found
 
     def _changed(self) -> None:
+        """Increase ``version`` and recompute the search path, styles, read-only flag and statement timeout."""
         self.version += 1
         self.search_path = _search_path(self._values.get("search_path"))
         if self.temporary_schema is not None:
@@ -198,7 +207,10 @@ def _one_of(name: str, text: str, valid: Collection[str]) -> str:
 
 
 def _date_style(text: str, before: Styles) -> str:
-    """A style, an order or both; ISO alone stands for ISO in any order."""
+    """Parse a DateStyle value (a style, an order or both) and return its canonical form.
+
+    What it omits is taken from ``before``; ISO has no order.
+    """
     words = [_one_of("datestyle", word.strip(), DATE_STYLES | DATE_ORDERS) for word in text.lower().split(",")]
     style = next((DATE_STYLES[word] for word in words if word in DATE_STYLES), before.date)
     order = next(
@@ -208,7 +220,7 @@ def _date_style(text: str, before: Styles) -> str:
 
 
 def _checked(name: str, text: str) -> str:
-    """The value as SHOW prints it."""
+    """Validate a setting's value and return it in the form that SHOW prints."""
     if name == CLOSED_PATHS:
         return checked_paths(text)
     if name == SQL_DIALECT:
@@ -229,7 +241,7 @@ def _checked(name: str, text: str) -> str:
     if name == "datestyle":
         return _one_of(name, text.partition(",")[0].strip().upper(), ("ISO",))
     if name == "client_encoding":
-        # asyncpg sends the value in quotes; whatever is asked for, text is UTF-8, as in CrateDB.
+        # asyncpg sends the value in quotes. As in CrateDB, the encoding is UTF-8 whatever the client asks for.
         return "UTF8"
     if name == "search_path":
         return ", ".join(map(_path_word, _path_items(text))) or DEFAULT_SEARCH_PATH[-1]
@@ -254,7 +266,7 @@ def _boolean(text: str) -> str:
 
 
 def duration_ms(text: str) -> int:
-    """``500``, ``500ms``, ``1s``, ``2 minutes`` in milliseconds; raises SQLParseError."""
+    """Parse a duration such as ``500``, ``500ms``, ``1s`` or ``2 minutes`` into milliseconds. Raises SQLParseError."""
     lowered = text.strip().lower()
     total, position = 0.0, 0
     while position < len(lowered):
@@ -271,7 +283,7 @@ def duration_ms(text: str) -> int:
 
 
 def duration_text(milliseconds: int) -> str:
-    """The duration in its largest whole unit: ``0s``, ``500ms``, ``1s``, ``2m``."""
+    """Format a duration in the largest unit that divides it: ``0s``, ``500ms``, ``1s``, ``2m``."""
     for unit, weight in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)):
         if milliseconds % weight == 0 and (milliseconds or unit == "s"):
             return f"{milliseconds // weight}{unit}"
@@ -279,7 +291,7 @@ def duration_text(milliseconds: int) -> str:
 
 
 def _path_items(text: str) -> list[str]:
-    """The names in a list of names; commas and blanks inside double quotes belong to the name."""
+    """Split a comma-separated list of schema names. Commas and spaces inside double quotes belong to the name."""
     items = []
     for match in _PATH_ITEM.finditer(text):
         quoted, plain = match.groups()
@@ -290,7 +302,7 @@ def _path_items(text: str) -> list[str]:
 
 
 def _path_word(name: str) -> str:
-    """The name so that it is read back as one."""
+    """Quote a schema name if it would otherwise not be parsed back as a single name."""
     return quoted_name(name) if "," in name or '"' in name or name != name.strip() else name
 
 

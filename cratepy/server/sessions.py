@@ -1,4 +1,6 @@
-"""The sessions open on this node: the rows of sys.sessions, and the numbers that jobs name their session by."""
+"""Keeps the registry of this node's open sessions, which assigns session ids and provides the rows of
+``sys.sessions``.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ _IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transacti
 
 
 class SessionRegistry:
-    """Sessions from their first statement to their end; used on the event loop, listed on any thread."""
+    """The open sessions by id. It is changed on the event loop and may be listed from any thread."""
 
     def __init__(self) -> None:
         self._next_id = itertools.count(1)
@@ -28,10 +30,15 @@ class SessionRegistry:
         self._by_user: Counter[str] = Counter()
 
     def add(self, session: Session) -> int:
-        """Its number; the session must be removed when its client is gone. Raises TooManyRequests: its user has too many."""
+        """Register a session and return its id. The caller must remove it when the client disconnects.
+
+        Raises TooManyRequests if the user already has the maximum number of sessions.
+        """
         user = session.login_user
         if self._by_user[user] >= limits.CONNECTIONS_PER_USER_MAX:
-            raise TooManyRequests(f'user "{user}" has {limits.CONNECTIONS_PER_USER_MAX} connections, which is the most')
+            raise TooManyRequests(
+                f'user "{user}" already has the maximum of {limits.CONNECTIONS_PER_USER_MAX} connections'
+            )
         self._by_user[user] += 1
         number = next(self._next_id)
         self._sessions[number] = session
@@ -49,7 +56,7 @@ class SessionRegistry:
         return iter(list(self._sessions.values()))
 
     def entries(self) -> list[SessionEntry]:
-        """One entry per open session."""
+        """Return a description of each open session, for the system tables."""
         return [
             SessionEntry(
                 id=session.id,

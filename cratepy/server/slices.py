@@ -1,4 +1,7 @@
-"""How many rows of a result are encoded at once: batch in, number out. Both protocols ask, so that both refuse the same rows."""
+"""Computes how many rows of a result batch are encoded at a time.
+
+Both protocols use it, so that they reject the same oversized rows.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from cratepy.functions.result_sizes import row_bytes_max
 
 
 def rows_per_slice(batch: pa.RecordBatch, size_bytes: int) -> int:
-    """Rows whose values take about ``size_bytes``, at least one. Raises CircuitBreaking for rows no client should be sent."""
+    """Return the number of rows, at least one, whose values take about ``size_bytes``.
+
+    Raises CircuitBreaking if the average row is too large to send.
+    """
     row_bytes = max(1, batch_bytes(batch) // batch.num_rows)
     if row_bytes > row_bytes_max():
         raise CircuitBreaking(

@@ -1,9 +1,11 @@
-"""Client sockets: listening, non-blocking reads and writes, and one epoll set that tells what becomes of all of them.
+"""Provides listening sockets, buffered non-blocking client sockets, and the epoll set that watches them.
 
-trio's SocketStream costs more than a small statement, so a connection reads and writes its socket itself and waits only
-when it would block; what is written is gathered and sent once per reply. A protocol's sockets are in one epoll set, edge-triggered, so nothing
-is registered per wait, and one task waits for that set (:class:`ClientPoll`). It wakes the tasks whose bytes came, or lets a connection answer at
-once, without its task (:attr:`ClientSocket.take`); and it notices a client that goes away while its statement runs (EPOLLRDHUP).
+trio's SocketStream costs more than a small statement, so a connection uses its socket directly and waits only when it
+would block. Writes are buffered and sent once per reply.
+
+All sockets of a protocol are in one edge-triggered epoll set, so nothing is registered per wait, and one task waits for
+that set (:class:`ClientPoll`). It wakes the tasks whose data has arrived, or lets a connection answer inline
+(:attr:`ClientSocket.on_readable`). It also detects a client that disconnects while its statement runs (EPOLLRDHUP).
 """
 
 from __future__ import annotations
@@ -29,9 +31,10 @@ _HANGUP: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 
 
 def listen_on(host: str, ports: Iterable[int], *, is_shared: bool = False) -> socket.socket:
-    """A listening socket on the first free port; raises OSError if none is.
+    """Return a listening socket on the first free port, or raise OSError if there is none.
 
-    ``is_shared``: one on which other processes of the same system user listen counts as free, if they share it, too.
+    With ``is_shared`` (SO_REUSEPORT), a port also counts as free if other processes of the same system user are sharing
+    it.
     """
     failure: OSError | None = None
     for port in ports:
@@ -61,11 +64,11 @@ def _listen(host: str, port: int, *, is_shared: bool) -> socket.socket:
 
 
 class ClientGone(Exception):
-    """The client closed its connection: an expected end, caught by the connection's loop."""
+    """The client has closed its connection. This is an expected ending, which the connection's loop catches."""
 
 
 def _peer_address(client: socket.socket) -> str:
-    """The client's address; empty if it is gone already."""
+    """Return the client's IP address, or an empty string if it has none or has already disconnected."""
     try:
         name = client.getpeername()
     except OSError:
@@ -74,7 +77,10 @@ def _peer_address(client: socket.socket) -> str:
 
 
 def open_client(client: socket.socket, poll: ClientPoll) -> ClientSocket | None:
-    """A connection that was accepted; None if it is gone already or the system has no room for it: then it is closed."""
+    """Configure and wrap an accepted socket.
+
+    Close it and return None if it is already disconnected or the system is out of resources.
+    """
     try:
         if client.family != socket.AF_UNIX:
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -87,24 +93,30 @@ def open_client(client: socket.socket, poll: ClientPoll) -> ClientSocket | None:
 
 
 class ClientSocket:
-    """One client's socket. Writes are gathered until :meth:`flush`; :attr:`pending_bytes` says how much waits."""
+    """One client's non-blocking socket, optionally with TLS.
+
+    Writes are buffered until :meth:`flush`; :attr:`pending_bytes` is the buffered size.
+    """
 
     def __init__(self, client: socket.socket, poll: ClientPoll) -> None:
         self.peer_address = _peer_address(client)
-        #: The client has one of the descriptors that logs and segments need: it is to be refused.
+        #: True if the client got one of the file descriptors reserved for translogs and segments, so it must be
+        #: refused.
         self.is_one_too_many = machine.is_among_last(client.fileno())
         self.pending_bytes = 0
-        #: :meth:`send_now` could not send all: :meth:`flush` is due.
+        #: True if :meth:`send_nowait` could not send everything, so :meth:`flush` has to be called.
         self.is_behind = False
-        #: The last receive took as much as it may at once: nobody will tell of bytes that are there already.
+        #: True if the last read filled its buffer. More data may be waiting, which edge-triggered epoll will not
+        #: report.
         self.may_have_more = False
-        #: Called when bytes came and :meth:`receive` waits. True: it has dealt with them; else the waiting task is woken.
+        #: Called when data arrives while :meth:`receive` is waiting. It returns True if it handled the data; otherwise
+        #: the waiting task is woken.
         self.take: Callable[[], bool] | None = None
         self._socket = client
         self._poll = poll
         self._parts: list[bytes | memoryview] = []
         self._tls: SecureChannel | None = None
-        #: Encrypted and not sent yet; decrypted and not received yet.
+        #: Encrypted bytes that are not sent yet, and decrypted bytes that are not delivered yet.
         self._sealed = b""
         self._opened = b""
         self._waiting: trio.lowlevel.Task | None = None
@@ -114,13 +126,18 @@ class ClientSocket:
         poll.add(client.fileno(), self)
 
     def when_hung_up(self, callback: Callable[[], None] | None) -> None:
-        """Call back once when the client closes its side of the connection; at once if it has."""
+        """Register a callback for when the client closes its side of the connection.
+
+        It is called once, and immediately if that has already happened.
+        """
         self._on_hangup = callback
         if self._is_hung_up and callback is not None:
             callback()
 
     def on_events(self, events: int) -> None:
-        """From the poll: bytes came, or the end of them."""
+        """Handle the epoll events of this socket: report a disconnect, and run the read callback or wake the waiting
+        task.
+        """
         if events & _HANGUP and not self._is_hung_up:
             self._is_hung_up = True
             if self._on_hangup is not None:
@@ -133,7 +150,7 @@ class ClientSocket:
             self.wake()
 
     def wake(self) -> None:
-        """Let :meth:`receive` return without bytes, if it waits."""
+        """Make a waiting :meth:`receive` return an empty result."""
         self._is_called = self._waiting is not None
         self._reschedule()
 
@@ -143,7 +160,11 @@ class ClientSocket:
             trio.lowlevel.reschedule(task)
 
     async def receive(self) -> bytes:
-        """Some bytes; none after :meth:`wake` and if :attr:`take` left something to do. Raises ClientGone at the end of the stream."""
+        """Wait for data and return it. The result is empty after :meth:`wake`, or if :attr:`on_readable` left work for
+        the task.
+
+        Raises ClientGone at the end of the stream.
+        """
         while (data := self.receive_now()) is None:
             self._waiting = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._stop_waiting)
@@ -157,7 +178,10 @@ class ClientSocket:
         return trio.lowlevel.Abort.SUCCEEDED
 
     async def start_tls(self, context: ssl.SSLContext, received: bytes = b"") -> None:
-        """Go on encrypted; ``received`` are the first bytes of the client's hello, if they are there. Raises ClientGone."""
+        """Perform the server's side of a TLS handshake.
+
+        ``received`` holds any bytes of the client's hello that were already read. Raises ClientGone.
+        """
         channel = SecureChannel(context, is_server=True)
         try:
             reply, is_done = channel.handshake(received)
@@ -181,16 +205,16 @@ class ClientSocket:
 
     @property
     def agreed_protocol(self) -> str | None:
-        """What both sides have agreed to speak when they began to encrypt."""
+        """The protocol that was negotiated with ALPN, or None."""
         return None if self._tls is None else self._tls.protocol
 
     @property
     def certified_name(self) -> str | None:
-        """The common name of the certificate that the client has proven, if it gave one."""
+        """The common name of the client's verified certificate, or None if it presented none."""
         return None if self._tls is None else self._tls.peer_name
 
     def receive_now(self) -> bytes | None:
-        """The bytes that are there, or None; raises ClientGone."""
+        """Return the available data without waiting, or None if there is none. Raises ClientGone."""
         while True:
             if self._opened:
                 data, self._opened = self._opened, b""
@@ -209,7 +233,10 @@ class ClientSocket:
             self._open(self._tls, data)
 
     def _open(self, channel: SecureChannel, data: bytes) -> None:
-        """What is complete can be received; what TLS itself has to answer goes out with the next reply."""
+        """Decrypt received data into the read buffer.
+
+        Any records that TLS has to send in response go out with the next reply.
+        """
         try:
             self._opened = channel.decrypt(data)
         except ssl.SSLError as error:
@@ -221,7 +248,10 @@ class ClientSocket:
         self.pending_bytes += len(data)
 
     def send_now(self) -> bool:
-        """Send what was written as far as the socket takes it; False: :meth:`flush` has to send the rest. Raises ClientGone."""
+        """Send as much buffered data as the socket accepts without blocking.
+
+        Return False if :meth:`flush` has to send the rest. Raises ClientGone.
+        """
         parts = self._parts
         data: bytes | memoryview = parts[0] if len(parts) == 1 else b"".join(parts)
         self._parts = []
@@ -243,15 +273,17 @@ class ClientSocket:
         return not self.is_behind
 
     async def flush(self) -> None:
-        """Send everything written; waits for a client that does not read. Raises ClientGone."""
+        """Send all buffered data, and wait if the client is not reading. Raises ClientGone."""
         if not self._parts and not self._sealed:
             return
         while not self.send_now():
             await trio.lowlevel.wait_writable(self._socket)
 
     async def linger(self) -> None:
-        """End our side after a last reply, and drop what the client still sends: closing at once would reset the
-        connection, and with it the reply."""
+        """Shut down the sending side and discard the client's input for a short time.
+
+        Closing immediately would reset the connection, and the client could lose the last reply.
+        """
         try:
             self._socket.shutdown(socket.SHUT_WR)
         except OSError as error:
@@ -267,26 +299,26 @@ class ClientSocket:
 
 
 class ClientPoll:
-    """The clients of one protocol, and the task that waits for all of them."""
+    """The epoll set of one protocol's client sockets, and the task that dispatches their events."""
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
         self._clients: dict[int, ClientSocket] = {}
 
     def add(self, descriptor: int, client: ClientSocket) -> None:
-        """Raises OSError: the kernel watches no more."""
+        """Start watching a client's socket. Raises OSError if the kernel cannot watch any more."""
         if self._epoll.closed:
-            return  # the server ends, and its tasks with it
+            return  # the server is stopping, and so are its tasks
         self._epoll.register(descriptor, select.EPOLLIN | select.EPOLLET | _HANGUP)
         self._clients[descriptor] = client
 
     def remove(self, descriptor: int) -> None:
-        """Before the socket is closed."""
+        """Stop watching a socket. Must be called before the socket is closed."""
         if self._clients.pop(descriptor, None) is not None and not self._epoll.closed:
             self._epoll.unregister(descriptor)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Dispatch epoll events to the client sockets until cancelled."""
         try:
             while True:
                 await trio.lowlevel.wait_readable(self._epoll.fileno())

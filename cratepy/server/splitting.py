@@ -1,8 +1,8 @@
-"""A text of several statements → its statements, with the place of each.
+"""Splits SQL text into its statements, with the offset of each.
 
-Every statement of a text has to be compiled against the state that the ones before it left (``CREATE TABLE t …; INSERT
-INTO t …``), so the session takes the text apart before the compiler sees it. What counts as a boundary is PostgreSQL's
-lexical structure: ``;`` outside of strings, quoted names, dollar quotes and comments.
+Each statement must be compiled against the state that the previous ones left (``CREATE TABLE t …; INSERT INTO t …``),
+so the session splits the text before the compiler sees it. Boundaries follow PostgreSQL's lexical structure: a ``;``
+outside strings, quoted names, dollar quotes and comments.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ _BLANK: Final = re.compile(r"(?:\s|;|--[^\n]*(?:\n|\Z)|/\*.*?\*/)*", re.DOTALL)
 
 
 def is_blank(text: str) -> bool:
-    """Nothing but white space, comments and semicolons."""
+    """Return True if the text holds only whitespace, comments and semicolons."""
     return _BLANK.fullmatch(text) is not None
 
 
 def split_statements(text: str) -> list[tuple[int, str]]:
-    """The statements that are not blank, each with the offset of its first character in the text."""
+    """Return the non-blank statements of the text as (offset, statement) pairs."""
     if ";" not in text or ";" not in text.rstrip().removesuffix(";"):
         return [] if is_blank(text) else [(0, text)]
     found: list[tuple[int, str]] = []
@@ -42,7 +42,7 @@ def split_statements(text: str) -> list[tuple[int, str]]:
             match.start() == 0 or not (text[match.start() - 1].isalnum() or text[match.start() - 1] == "_")
         ):
             closing = text.find(token, position)
-            # ``$1,$2`` is no dollar quote, and an unclosed one is the parser's business.
+            # ``$1,$2`` is not a dollar quote, and an unclosed one is left for the parser to report.
             position = closing + len(token) if closing >= 0 else position
     _add(found, text, start, len(text))
     return found
@@ -59,7 +59,7 @@ def _add(found: list[tuple[int, str]], text: str, start: int, end: int) -> None:
 
 
 def _comment_end(text: str, position: int) -> int:
-    """Comments nest, as in PostgreSQL."""
+    """Return the offset after the block comment whose body starts at ``position``. Comments nest, as in PostgreSQL."""
     depth = 1
     while depth:
         opening, closing = text.find("/*", position), text.find("*/", position)

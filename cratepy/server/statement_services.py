@@ -1,7 +1,8 @@
-"""What a node answers statements with: shards, engine, execution and compiler, wired together.
+"""Builds and wires the services that run a node's statements: the shard store, the engine, the execution service and
+the compiler.
 
-In: the cluster service of the node, its directory. Out: :class:`SessionServices` for the sessions of clients. The only place that knows
-both the compiler and execution; listeners, signals and the order of the start are :mod:`cratepy.server.node`'s.
+This is the only module that knows both the compiler and execution. Listeners, signals and the startup order are in
+:mod:`cratepy.server.node`.
 """
 
 from __future__ import annotations
@@ -44,20 +45,21 @@ from cratepy.sql.session_view import SessionView
 from cratepy.storage.filesystem import FileSystem
 from cratepy.storage.store import ShardStore
 
-#: The share of the memory this process may have that each of the engine's two pools takes, and the most it takes of little.
+#: The fraction of the process's memory for each of the engine's two pools, and the largest fraction on a node with
+#: little memory.
 ENGINE_MEMORY_SHARE: Final = 0.2
 ENGINE_MEMORY_SHARE_MAX: Final = 0.25
 
 
 def engine_memory_bytes(memory: int) -> int:
-    """The size of each of the engine's pools on a node that may have so much memory."""
+    """Return the size of each of the engine's memory pools, on a node that may use ``memory`` bytes."""
     return min(
         max(limits.ENGINE_MEMORY_BYTES, int(memory * ENGINE_MEMORY_SHARE)), int(memory * ENGINE_MEMORY_SHARE_MAX)
     )
 
 
 class StatementServices:
-    """See the module. The caller runs ``execution`` and ``row_counts``, and closes ``store``."""
+    """A node's statement services. The caller must run ``execution`` and ``row_counts``, and close ``store``."""
 
     def __init__(
         self,
@@ -72,7 +74,9 @@ class StatementServices:
         places: RepositoryPlaces = NO_PLACES,
         outside: Outside | None = None,
     ) -> None:
-        """``path``: the node's directory; ``files``: the disk it is on, the operating system's unless told otherwise."""
+        """Build the services. ``path`` is the node's directory, and ``files`` its file system (by default the operating
+        system's).
+        """
         self._cluster = cluster
         self._clock = clock
         self.store = ShardStore(path, clock=clock, files=files, memory_bytes=memory_bytes)
@@ -119,10 +123,15 @@ class StatementServices:
         self.execution.sessions = self.for_sessions.sessions.entries
 
     def warm_up(self) -> None:
-        """Do what the first statement would do first: system tables' columns, a cold compiler."""
+        """Compile a sample query, so that the first real statement does not pay for loading the compiler and the system
+        tables' columns.
+        """
         self._compile("SELECT count(*) FROM sys.nodes", SessionView(), (), self._cluster.state)
 
     async def _farthest_value(self, sequence: SequenceDefinition) -> int | None:
+        """Return the largest value in the column that owns a sequence (the smallest for a descending one), or None if
+        there is none.
+        """
         table = quoted_name(sequence.name.schema, sequence.table)
         function = "max" if sequence.options.increment > 0 else "min"
         session = Session(self.for_sessions, user=SUPERUSER, aborts_transactions=False, protocol="sequence")
@@ -139,7 +148,7 @@ class StatementServices:
     async def _recompile(
         self, compiled: CompiledStatement, context: StatementContext, without: Collection[str]
     ) -> CompiledStatement:
-        """The same statement against the newest cluster state, as if these nodes were not in it any more."""
+        """Compile a statement again against the newest cluster state, as if the nodes in ``without`` had left."""
         self._check_temporary_relations(compiled, context)
         view = SessionView(
             user=context.user,
@@ -156,10 +165,10 @@ class StatementServices:
         if compiled.is_described:
             pairs = zip(compiled.columns or (), again.columns or (), strict=False)
             if any(is_widening(told.type, column.type) for told, column in pairs):
-                # Drivers know these words, and prepare the statement again.
+                # Drivers recognize this message and prepare the statement again.
                 raise UnsupportedFeature("cached plan must not change result type")
             again = msgspec.structs.replace(again, is_described=True)
-        if isinstance(again.plan, DeclarePlan | SessionCallsPlan):  # Execution was given only the query in it.
+        if isinstance(again.plan, DeclarePlan | SessionCallsPlan):  # Execution was given only the inner query.
             return msgspec.structs.replace(again, plan=again.plan.query, columns=again.plan.query.columns)
         return again
 
@@ -167,7 +176,7 @@ class StatementServices:
         """Raise a CrateError if a name in the statement could now mean a permanent table, not a temporary one."""
         session = self.for_sessions.sessions.get(context.session_id)
         if session is None and any(map(is_temporary, context.search_path)):
-            # A COPY in the background outlives its session, whose temporary tables are dropped then.
+            # A background COPY outlives its session, whose temporary tables are then dropped.
             raise TemporaryRelationLost("The statement cannot be retried: its session's temporary tables are dropped")
         if session is not None and session.temporary_relations is not None:
             session.temporary_relations.check_retry(self._cluster.state, compiled_version=compiled.state_version)
@@ -190,7 +199,10 @@ class StatementServices:
         )
 
     def _describe_views(self, state: ClusterState) -> dict[RelationName, tuple[tuple[str, DataType], ...]]:
-        """Columns of every view; a view whose tables are gone has none. Kept until the state changes."""
+        """Return the columns of every view, cached until the cluster state changes.
+
+        A view whose tables are gone has none.
+        """
         version, described = self._described
         if version != state.version:
             described = {view.name: self._columns_of(view) for view in state.views.values()}
@@ -198,7 +210,11 @@ class StatementServices:
         return described
 
     def _columns_of(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
-        """Compiles the view as its owner: ``SELECT *`` must not show the columns of a table that the owner has lost."""
+        """Return the names and types of a view's columns, or none if it does not compile.
+
+        The view is compiled as its owner, so that ``SELECT *`` does not reveal the columns of a table that the owner
+        may no longer read.
+        """
         session = SessionView(user=view.owner, search_path=view.search_path)
         try:
             work = partial(self._compile, view.sql, session, (), self._cluster.state)

@@ -68,7 +68,7 @@ class TemporaryRelations:
         self._checked_version = -1
 
     def _find_changed_names(self, command: Command) -> tuple[tuple[RelationName, ...], tuple[RelationName, ...]]:
-        """Return the names that the command takes from their relations, and the names that it gives to relations."""
+        """Return the relation names that the command removes, and those that it adds."""
         match command:
             case CreateTable():
                 return (), (command.definition.name,)

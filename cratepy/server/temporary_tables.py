@@ -1,4 +1,7 @@
-"""Drops temporary tables whose session has ended: each node those of its own sessions, the master those of nodes that are gone."""
+"""Drops the temporary tables of sessions that have ended.
+
+Each node handles its own sessions, and the master handles those of departed nodes.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 
 async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegistry) -> None:
-    """Until cancelled."""
+    """Periodically drop the temporary schemas whose session has ended, until cancelled."""
     version, schemas = -1, set[str]()
     while True:
         await trio.sleep(limits.TEMPORARY_SWEEP_S)
@@ -37,7 +40,7 @@ async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegis
             try:
                 await cluster.submit(DropSchema(names=ended, if_exists=True, cascade=True))
             except CrateError as error:
-                logger.debug("temporary tables are dropped later: %s", error.message)
+                logger.debug("could not drop temporary tables, will retry: %s", error.message)
 
 
 def _temporary_schemas(state: ClusterState) -> set[str]:

@@ -1,11 +1,11 @@
-"""JSON Web Tokens: a client of HTTP shows what an issuer has signed, instead of a password.
+"""Verifies the JSON Web Tokens that HTTP clients present instead of a password.
 
-In: a token, and the users with their ``jwt`` properties. Out: the user whom issuer and name belong to, once the signature is right. Only the
-addresses of issuers that an administrator gave to users are asked for keys; these are kept as long as their reply allows.
+A token belongs to the user whose ``jwt`` properties match its issuer and user name. Keys are fetched only from issuers
+that an administrator has assigned to a user, and are cached for as long as the response allows.
 
-Who shows a token that nobody has signed learns nothing about users and issuers from the refusal, and cannot have an issuer asked more often than
-every few seconds; why keys could not be read is in the log.
-Source: RFC 7519, RFC 7517; CrateDB's docs, "JWT authentication".
+The rejection of an unsigned token reveals nothing about users or issuers, and such tokens cannot trigger a key download
+more often than every few seconds. The reason for a failed download goes to the log. Sources: RFC 7519, RFC 7517;
+CrateDB's docs, "JWT authentication".
 """
 
 from __future__ import annotations
@@ -28,14 +28,16 @@ if TYPE_CHECKING:
     from jwt import PyJWK
 
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512")
-#: A number with more digits is no time, but JSON may have it.
+#: The upper bound for an expiry time. JSON allows larger numbers, but they are not meaningful times.
 _LATEST_S: Final = 2**53
 log = logging.getLogger("cratepy.node")
 
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """An issuer's public keys by their ids, when they were asked for, and until when they may be used."""
+    """An issuer's cached public keys by key id, with the time of the download and the time until which they may be
+    used.
+    """
 
     by_id: Mapping[str, PyJWK]
     asked_at: float
@@ -43,7 +45,7 @@ class Keys:
 
 
 class TokenChecker:
-    """See the module."""
+    """Verifies tokens, and caches the public keys of their issuers."""
 
     def __init__(
         self,
@@ -57,13 +59,16 @@ class TokenChecker:
         self._roles = roles
         self._clock = clock
         self._cluster_uuid = cluster_uuid
-        #: By issuer, and so are the locks: one task asks, others wait for what it gets.
+        #: The keys and a lock for each issuer. One task downloads, and the others wait for its result.
         self._keys: dict[str, Keys] = {}
         self._asking: dict[str, trio.Lock] = {}
 
     def claimed_user(self, token: str) -> Role:
-        """The user that the token speaks of; nothing is proven yet. Raises Unauthorized."""
-        import jwt  # few clients have tokens
+        """Return the user that the token claims to belong to, without verifying its signature.
+
+        Raises Unauthorized if no user matches.
+        """
+        import jwt  # imported late, because few clients use tokens
 
         if len(token) > limits.TOKEN_CHARS_MAX:
             raise Unauthorized(f"A token has at most {limits.TOKEN_CHARS_MAX} characters")
@@ -78,7 +83,9 @@ class TokenChecker:
         raise _unsigned()
 
     async def check(self, token: str, role: Role) -> float:
-        """How many seconds the token is still good for. Raises Unauthorized: it is not the user's."""
+        """Verify the token's signature and claims for the user, and return the number of seconds for which it remains
+        valid. Raises Unauthorized.
+        """
         import jwt
 
         assert role.jwt is not None
@@ -121,20 +128,20 @@ class TokenChecker:
         return key_id not in known.by_id and now >= known.asked_at + limits.ISSUER_PAUSE_S
 
     async def _ask(self, issuer: str) -> Keys:
-        """Fetch the issuer's keys. If that fails, the known keys stay in use for as long as their reply allowed."""
-        from cratepy.server.issuers import fetch_keys  # few clients have tokens
+        """Download the issuer's keys. If that fails, the cached keys stay in use until they expire."""
+        from cratepy.server.issuers import fetch_keys  # imported late, because few clients use tokens
 
         now = self._clock.monotonic()
         try:
             with trio.fail_after(
                 2 * limits.ISSUER_WAIT_S
-            ):  # one that sends a byte now and then is never late for the socket
+            ):  # a server that trickles bytes never hits the socket timeout
                 body, max_age_s = await trio.to_thread.run_sync(
                     fetch_keys, issuer, self._outside, abandon_on_cancel=True
                 )
             return Keys(_read(body), now, now + max(max_age_s, limits.ISSUER_PAUSE_S))
         except (OSError, ValueError, trio.TooSlowError, msgspec.DecodeError) as error:
-            log.warning("the keys of the issuer of tokens %s cannot be read: %s", issuer, error or "it is too slow")
+            log.warning("the keys of token issuer %s cannot be read: %s", issuer, error or "it is too slow")
         known, now = self._keys.get(issuer), self._clock.monotonic()
         if known is not None and known.by_id and now < known.until:
             return Keys(known.by_id, now, known.until)
@@ -142,11 +149,15 @@ class TokenChecker:
 
 
 def _unsigned() -> Unauthorized:
+    """Return the error for an unknown user or an invalid signature.
+
+    Both have the same message, so that it reveals nothing.
+    """
     return Unauthorized("No user has the issuer and the username of this token, or the issuer has not signed it")
 
 
 def _read(body: bytes) -> dict[str, PyJWK]:
-    """The keys for signatures in a set of keys (JWKS). Raises ValueError, DecodeError."""
+    """Parse a JSON Web Key Set and return its RSA signature keys by key id. Raises ValueError or DecodeError."""
     import jwt
 
     reply = msgspec.json.decode(body)
@@ -158,7 +169,7 @@ def _read(body: bytes) -> dict[str, PyJWK]:
         if not isinstance(key, dict) or key.get("kty") != "RSA" or key.get("use", "sig") != "sig":
             continue
         algorithm = key.get("alg", _ALGORITHMS[0])
-        if algorithm in _ALGORITHMS:  # others encrypt
+        if algorithm in _ALGORITHMS:  # the other algorithms are for encryption
             try:
                 found[str(key.get("kid", ""))] = jwt.PyJWK(key, algorithm=algorithm)
             except jwt.PyJWTError as error:

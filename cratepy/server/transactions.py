@@ -1,4 +1,7 @@
-"""BEGIN, COMMIT, ROLLBACK and savepoints. They keep the status that clients expect, and warn where a write is not undone (decision 0027)."""
+"""Implements BEGIN, COMMIT, ROLLBACK and savepoints.
+
+They maintain the status that clients expect, and warn when a write is not undone (decision 0027).
+"""
 
 from __future__ import annotations
 
@@ -18,16 +21,17 @@ ROLLBACK_WARNING: Final = "there are no transactions: what was written since BEG
 
 
 class TransactionBlock:
-    """What a session has done since BEGIN."""
+    """The writes and savepoints of a session since BEGIN."""
 
     def __init__(self) -> None:
-        #: Statements that have written.
+        #: The number of write statements.
         self.writes = 0
         self.written = UnseenWrites()
-        #: Names with ``writes`` of their time, the newest last.
+        #: The savepoint names, oldest first, each with the value of ``writes`` when it was set.
         self.savepoints: list[tuple[str | None, int]] = []
 
     def place_of(self, name: str | None) -> int:
+        """Return the index of the newest savepoint with this name. Raises SavepointUnknown."""
         for place in reversed(range(len(self.savepoints))):
             if self.savepoints[place][0] == name:
                 return place
@@ -56,7 +60,10 @@ async def run_transaction_statement(
 
 
 def _change_block(session: Session, plan: TransactionPlan) -> str | None:
-    """Gives the warning, if there is one."""
+    """Apply a transaction statement other than COMMIT or ROLLBACK to the session.
+
+    Return a warning for the client, or None.
+    """
     block, mode = session.block, "on" if plan.is_read_only else "off"
     if plan.is_read_only is not None and plan.action == "set_default":
         session.settings.set("default_transaction_read_only", mode)

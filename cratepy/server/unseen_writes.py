@@ -1,4 +1,7 @@
-"""Remembers tables that were written, so that the next search refreshes them first. Writers pay nothing for it."""
+"""Provides read-your-writes: remembers the tables that were written, so that the next query refreshes them first.
+
+Writers pay nothing for it.
+"""
 
 from __future__ import annotations
 
@@ -10,20 +13,22 @@ from cratepy.model.searched_tables import searched_tables
 
 
 class UnseenWrites:
-    """See the module."""
+    """The tables with writes that queries may not see yet."""
 
     def __init__(self) -> None:
-        #: By uuid, each with those of its partitions (or itself) that were refreshed since.
+        #: For each written table's uuid, the partitions (or the table itself) that have been refreshed since the write.
         self.tables: dict[str, set[str]] = {}
 
     def add(self, table_uuid: str) -> None:
-        # A new set: a refresh that is under way does not count for this write.
+        # Use a new set, so that a refresh already in progress does not count for this write.
         self.tables[table_uuid] = set()
         if len(self.tables) > limits.SESSION_WRITTEN_TABLES_MAX:
             del self.tables[next(iter(self.tables))]
 
     def searched_by(self, plan: Plan) -> Iterator[tuple[set[str], str]]:
-        """The uuids to refresh for the plan, each with the set to add it to when that is done."""
+        """Yield each table or partition that must be refreshed before the plan runs, as (set to record the refresh in,
+        uuid).
+        """
         for table, uuid in searched_tables(plan):
             refreshed = self.tables.get(table)
             if refreshed is not None and uuid not in refreshed:

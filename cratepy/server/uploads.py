@@ -1,4 +1,7 @@
-"""``POST /_upload/<table>``: the body is a file, which makes the table or is added to it. Options of ``read_file`` stand in the query."""
+"""Serves ``POST /_upload/<table>``, which creates a table from the file in the request body or appends the file to it.
+
+The query string holds options for ``read_file``.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,10 @@ _EXTENSIONS: Final = re.compile(
 
 
 async def upload(session: Session, request: Request) -> Result:
-    """Needs what CREATE TABLE AS or INSERT needs."""
+    """Load the request body into the table that the path names.
+
+    This needs the privileges of CREATE TABLE AS or INSERT.
+    """
     if request.method not in ("POST", "PUT") or request.headers.get("content-type", "").startswith("multipart/"):
         raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
     services = session.services
@@ -50,7 +56,8 @@ async def upload(session: Session, request: Request) -> Result:
 
 
 def _table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the parts of the table's name, and a warning if it was taken from the name of a file.
+    """Parse the table name of an upload into its components, and return them with a warning if the name was derived
+    from a file name.
 
     ``sales.csv`` names the table ``sales``, unless the schema ``sales`` already has a table ``csv``.
     """
@@ -67,7 +74,11 @@ def _table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tupl
 async def _insert(
     session: Session, table: TableDefinition, uri: str, options: dict[str, str], types: dict[str, str]
 ) -> Result:
-    """Columns are found by name, and read as the types that they have in the table. Guessed types change no value."""
+    """Append the uploaded file to an existing table.
+
+    Columns are matched by name and read with the table's types. A column with a guessed type never alters a value to
+    fit.
+    """
     from cratepy.execution.files.header import table_names
 
     described = await session.compile(_query(uri, {"sample_size": "-1", **options}, {}))
@@ -94,7 +105,9 @@ def _type_sql(kind: DataType) -> str:
 
 
 def _without_open_keys(kind: DataType) -> DataType:
-    """Leave out the keys that have only been NULL or empty so far. SQL has no name for their type."""
+    """Return the type without the object keys that have only been NULL or empty so far, because SQL has no name for
+    their type.
+    """
     if kind.element is not None:
         return array_of(_without_open_keys(kind.element))
     fields = tuple(Field(one.name, _without_open_keys(one.type)) for one in kind.fields if not is_open(one.type))
@@ -102,6 +115,7 @@ def _without_open_keys(kind: DataType) -> DataType:
 
 
 def _query(uri: str, options: dict[str, str], types: dict[str, str], guessed: dict[str, str] | None = None) -> str:
+    """Return the ``SELECT * FROM read_file(…)`` text for an upload, with its options and column types."""
     given = "".join(
         f", {quoted_name(name)} => {quote_literal(value)}{'::bigint' * (name == 'sample_size')}"
         for name, value in options.items()

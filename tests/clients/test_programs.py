@@ -1,4 +1,7 @@
-"""Each program in ``programs`` asserts for itself. ``make clients`` installs what they need."""
+"""Runs the client programs in ``programs``, which make their own assertions.
+
+``make clients`` installs their dependencies.
+"""
 
 from pathlib import Path
 
@@ -16,5 +19,5 @@ COMMANDS = {
 
 
 @pytest.mark.parametrize("client", COMMANDS)
-def test_a_client_does_its_usual_work(node, client):
+def test_client_program_runs_successfully(node, client):
     output_of(COMMANDS[client], node)

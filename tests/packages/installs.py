@@ -1,4 +1,4 @@
-"""The install lines of the manual, of what is committed."""
+"""Tests the manual's installation commands against the committed source."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""Every node gives DuckDB's answers, over both protocols, for any number of shards."""
+"""Tests that every node returns the same results as DuckDB, over both protocols and for any number of shards."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from tests.processes.statements import STATEMENTS
 
 
 @pytest.mark.parametrize("number", range(len(STATEMENTS)))
-def test_an_answer_is_duckdbs_from_every_node_and_protocol(
+def test_results_match_duckdb_on_every_node_and_protocol(
     number: int, flights: Cluster, oracle: duckdb.DuckDBPyConnection
 ) -> None:
-    """Each schema (1, 3, 7 shards) is asked through each node and each protocol."""
+    """Each schema (1, 3 and 7 shards) is queried through each node and each protocol."""
     sql, duckdb_sql, is_ordered = STATEMENTS[number]
     expected = oracle.execute(duckdb_sql or sql).fetchall()
     for schema in SHARD_COUNTS:

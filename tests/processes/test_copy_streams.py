@@ -82,7 +82,7 @@ def test_psycopg_copies_rows_in_both_formats(client: psycopg.Connection[Any]) ->
             assert list(copy.rows()) == []
 
 
-def test_a_refused_row_is_named_and_those_before_it_stay(client: psycopg.Connection[Any]) -> None:
+def test_a_rejected_row_is_identified_and_earlier_rows_stay(client: psycopg.Connection[Any]) -> None:
     def copy(data: str, options: str = "") -> None:
         with client.cursor().copy(f"COPY t (id, v) FROM STDIN (FORMAT csv{options})") as stream:
             stream.write(data)
@@ -132,7 +132,7 @@ def test_asyncpg_copies_records_and_queries(node: Node, client: psycopg.Connecti
         ("COPY nosuch TO STDOUT", "Relation 'nosuch' unknown"),
     ],
 )
-def test_what_cannot_be_copied_is_refused_before_any_row(
+def test_an_invalid_copy_is_rejected_before_any_row_is_sent(
     client: psycopg.Connection[Any], statement: str, message: str
 ) -> None:
     with pytest.raises(psycopg.Error, match=message.replace("(", r"\(")):
@@ -140,6 +140,6 @@ def test_what_cannot_be_copied_is_refused_before_any_row(
     assert client.execute("SELECT 1").fetchall() == [(1,)]
 
 
-def test_http_says_that_there_is_nobody_to_send_rows(node: Node) -> None:
+def test_copy_to_stdout_is_rejected_over_http(node: Node) -> None:
     with pytest.raises(SqlError, match="need a client that speaks PostgreSQL's protocol"):
         node.sql("COPY sys.cluster TO STDOUT")

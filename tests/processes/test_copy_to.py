@@ -1,4 +1,4 @@
-"""COPY TO on three nodes: what is written is what COPY FROM reads, and a statement that fails leaves nothing."""
+"""Tests COPY TO on three nodes: COPY FROM can read what it writes, and a failed statement leaves no files behind."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ FULL = (
 
 
 @pytest.mark.parametrize("compression", ["", " WITH (compression = 'gzip')"])
-def test_whole_rows_come_back_as_they_were(cluster: Cluster, tmp_path: Path, compression: str) -> None:
+def test_exported_rows_are_imported_unchanged(cluster: Cluster, tmp_path: Path, compression: str) -> None:
     node = cluster.nodes[0]
     node.sql(f"CREATE TABLE exported ({COLUMNS}) CLUSTERED INTO 5 SHARDS")
     node.sql(f"INSERT INTO exported VALUES {FULL}")
@@ -42,7 +42,9 @@ def test_whole_rows_come_back_as_they_were(cluster: Cluster, tmp_path: Path, com
     node.sql("DROP TABLE imported")
 
 
-def test_columns_are_arrays_or_objects_and_the_key_finds_its_row(cluster: Cluster, tmp_path: Path) -> None:
+def test_selected_columns_are_exported_as_arrays_or_objects_and_can_be_filtered_by_key(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     node = cluster.nodes[1]
     node.sql("CREATE TABLE listed (id INTEGER, k TEXT, o OBJECT AS (x INTEGER), PRIMARY KEY (id, k)) CLUSTERED BY (k)")
     node.sql("INSERT INTO listed VALUES (1, 'a', {x = 7}), (2, 'b', null)")
@@ -61,7 +63,7 @@ def test_columns_are_arrays_or_objects_and_the_key_finds_its_row(cluster: Cluste
     node.sql("DROP TABLE listed")
 
 
-def test_a_statement_that_fails_leaves_the_files_of_the_one_before(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_failed_export_leaves_the_files_of_the_previous_one_intact(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[2]
     node.sql("CREATE TABLE kept (id INTEGER, d INTEGER) CLUSTERED INTO 2 SHARDS")
     node.sql("INSERT INTO kept VALUES (1, 0), (2, 1)")

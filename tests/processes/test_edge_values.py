@@ -1,6 +1,7 @@
-"""Values at the edges of every type, written in every way, are the same after a crash and a restart.
+"""Tests that the extreme values of every type, written through every write path, survive a crash and a restart.
 
-What is wrong here costs more than the row: a value that a log takes and no segment can hold keeps the shard closed for good.
+A bug here loses more than the row: a value that the translog accepts but no segment can hold keeps the shard closed
+permanently.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _TEXTS: Final = [
     "x" * 8_000,
     "\x7f\x80",
 ]
-#: Column → its type and values as HTTP gives them.
+#: Each column's type and values, as they are represented over HTTP.
 _VALUES: Final[dict[str, tuple[str, list[Any]]]] = {
     "bo": ("BOOLEAN", [True, False]),
     "c": ("BYTE", [-128, 127, 0]),
@@ -66,7 +67,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def drawn_rows(seed: int) -> list[list[Any]]:
-    """A key and a value of every column: each value is in some row, one of eight is NULL."""
+    """Return rows with a key and a value for every column.
+
+    The rows cycle through each column's values, and one value in eight is NULL.
+    """
     chance = random.Random(seed)
     rows: list[list[Any]] = []
     for key in range(_ROWS):
@@ -107,7 +111,10 @@ def by_select(node: Node, table: str, rows: list[list[Any]], directory: Path) ->
 
 
 def by_postgres(placeholder: str) -> Callable[[Node, str, list[list[Any]], Path], None]:
-    """``%t`` sends texts, which cannot have a NUL, ``%b`` the binary format; the other values follow by arguments."""
+    """Return a writer that uses the PostgreSQL protocol.
+
+    ``%t`` sends text, which cannot contain NUL, and ``%b`` binary. The remaining values are set over HTTP.
+    """
 
     def write(node: Node, table: str, rows: list[list[Any]], _directory: Path) -> None:
         with psycopg.connect(f"host=127.0.0.1 port={node.psql_port} user=crate dbname=doc", autocommit=True) as client:
@@ -135,7 +142,10 @@ def by_json_file(node: Node, table: str, rows: list[list[Any]], directory: Path)
 
 
 def by_csv_file(node: Node, table: str, rows: list[list[Any]], directory: Path) -> None:
-    """A CSV file has one way to say NULL and an empty text, and no vectors: those follow by arguments."""
+    """Write the rows through a CSV file.
+
+    CSV cannot distinguish NULL from an empty string and has no vectors, so those columns are set by UPDATE.
+    """
     path, others = directory / f"{table}.csv", ("t", "v", "f")
     names = [name for name in _NAMES if name not in others]
     with path.open("w", newline="") as file:
@@ -194,7 +204,7 @@ WAYS: Final[dict[str, Callable[[Node, str, list[list[Any]], Path], None]]] = {
 }
 
 
-def test_whatever_was_written_is_the_same_after_a_crash(cluster: Cluster, tmp_path: Path) -> None:
+def test_every_written_value_is_unchanged_after_a_crash(cluster: Cluster, tmp_path: Path) -> None:
     node, rows = cluster.nodes[0], drawn_rows(seed=1)
     for way, write in WAYS.items():
         node.sql(f"CREATE TABLE {way} ({_columns()}) CLUSTERED INTO 2 SHARDS")
@@ -221,7 +231,7 @@ def test_whatever_was_written_is_the_same_after_a_crash(cluster: Cluster, tmp_pa
     assert {row[0] for row in node.sql("SELECT DISTINCT health FROM sys.health")["rows"]} == {"GREEN"}
 
 
-def test_a_row_in_another_encoding_is_refused_alone(cluster: Cluster, tmp_path: Path) -> None:
+def test_only_the_row_with_an_invalid_encoding_is_rejected(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
     node.sql("CREATE TABLE notes (id INTEGER, msg TEXT) CLUSTERED INTO 1 SHARDS")
     node.sql("INSERT INTO notes VALUES (1, 'old')")

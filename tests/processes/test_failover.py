@@ -1,4 +1,4 @@
-"""A master that is killed is replaced, comes back, and every acknowledged row is still there."""
+"""Tests that a killed master is replaced and rejoins, and that no acknowledged row is lost."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from demo.processes import Cluster, SqlError, is_alive, polls
 from tests.processes.test_copies import wait_until_green
 
-#: What the product promises here; the usual time is a fraction of it.
+#: The documented upper bound. The usual time is a fraction of it.
 DDL_AFTER_KILL_S = 5.0
 
 
@@ -77,7 +77,7 @@ def test_a_stopped_cluster_leaves_nothing_running(tmp_path: Path) -> None:
     assert not any(is_alive(pid) for pid in pids)
 
 
-def test_a_write_that_waits_for_a_frozen_node_goes_on_with_another_copy(tmp_path: Path) -> None:
+def test_a_write_waiting_for_a_frozen_node_continues_on_another_copy(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]
         first.sql(
@@ -91,7 +91,7 @@ def test_a_write_that_waits_for_a_frozen_node_goes_on_with_another_copy(tmp_path
         assert frozen.process is not None
         frozen.process.send_signal(signal.SIGSTOP)
         try:
-            # Shorter than a request to a node that is there may take.
+            # This is shorter than the timeout of a request to a connected node.
             assert asked.sql("UPDATE t SET n = n + 1 WHERE id = 1", timeout_s=20)["rowcount"] == 1
             assert asked.sql("SELECT n FROM t WHERE id = 1", timeout_s=20)["rows"] == [[1]]
         finally:

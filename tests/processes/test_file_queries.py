@@ -1,4 +1,4 @@
-"""Files as tables: on the node's disk, uploaded, on a web server and in a bucket."""
+"""Tests querying files as tables: on the node's disk, uploaded, on a web server and in a bucket."""
 
 import functools
 import http.server
@@ -31,7 +31,7 @@ def node(tmp_path_factory):
         yield cluster.nodes[0]
 
 
-def test_three_statements_lead_from_a_file_nobody_prepared_to_a_chart(node, tmp_path):
+def test_three_statements_turn_a_raw_export_into_chart_data(node, tmp_path):
     (tmp_path / "export.csv").write_bytes(EXPORT)
     source = f"read_csv('{tmp_path}/export.csv', normalize_names => true)"
     first = node.sql(f"SELECT * FROM {source} LIMIT 1")
@@ -46,7 +46,7 @@ def test_three_statements_lead_from_a_file_nobody_prepared_to_a_chart(node, tmp_
     assert chart["rows"] == [["2024-01", 1200.5], ["2024-02", 3.25]]
 
 
-def test_a_value_beyond_the_sample_is_named_with_its_place_and_the_option(node, tmp_path):
+def test_an_error_beyond_the_sample_names_its_line_and_the_sample_size_option(node, tmp_path):
     (tmp_path / "late.csv").write_text("n,m\n" + "1,1\n" * 30_000 + "many,1\n")
     with pytest.raises(SqlError) as error:
         node.sql(f"SELECT max(n) FROM read_csv('{tmp_path}/late.csv')")
@@ -62,8 +62,8 @@ def test_compressed_files_with_different_columns_are_one_table(node, tmp_path):
     assert found["rows"] == [[1.0, 1, None], [2.5, None, ["t"]]]
 
 
-def test_row_groups_and_columns_that_are_not_wanted_are_not_read(node, tmp_path):
-    """They are damaged."""
+def test_unneeded_row_groups_and_columns_are_not_read(node, tmp_path):
+    """The unneeded parts are corrupted, so reading them would fail."""
     path = tmp_path / "t.parquet"
     pq.write_table(pa.table({"a": range(300), "b": range(300)}), path, row_group_size=100, use_dictionary=False)
     described = pq.read_metadata(path)
@@ -77,7 +77,10 @@ def test_row_groups_and_columns_that_are_not_wanted_are_not_read(node, tmp_path)
 
 
 def _both_ways(node, sql):
-    """The rows as the engine decodes the files, which are those of the general reader; and whether the engine did."""
+    """Check that the engine's decoder and the general reader give the same rows.
+
+    Return the rows, and whether the engine decoded the files.
+    """
     with psycopg.connect(node.dsn, autocommit=True) as connection:
         rows = repr(connection.execute(sql).fetchall())
         is_decoded = "Read: rows=" in str(connection.execute(f"EXPLAIN ANALYZE {sql}").fetchall())
@@ -147,7 +150,7 @@ def test_parquet_files_of_different_types_or_named_twice_are_read_whole(node, tm
 
 
 @pytest.mark.parametrize("is_nested", [False, True])
-def test_a_text_in_parquet_that_is_no_utf8_is_named_with_its_file_and_row(node, tmp_path, is_nested):
+def test_invalid_utf8_in_parquet_is_reported_with_its_file_and_row(node, tmp_path, is_nested):
     texts = pa.array([b"fine", b"\xff", b"also"]).view(pa.string())
     pq.write_table(pa.table({"v": pa.ListArray.from_arrays(range(4), texts) if is_nested else texts}), tmp_path / "bad")
     with pytest.raises(SqlError, match=r"bad: (row|line) 2\b.*UTF-8"):
@@ -159,7 +162,7 @@ def test_the_sample_table_answers_the_first_query_of_cratedbs_guides(node):
     assert found["rows"] == [["Mont Blanc", 4808, 45.8325], ["Monte Rosa", 4634, 45.93694]]
 
 
-def test_an_upload_makes_a_table_and_the_next_one_fills_it(node):
+def test_an_upload_creates_a_table_and_the_next_one_appends_to_it(node):
     for _ in range(2):
         status, body = request(node, "POST", "/_upload/sent?normalize_names=true", EXPORT)
         assert (status, json.loads(body)["rowcount"]) == (200, 3)
@@ -175,7 +178,7 @@ def test_an_upload_makes_a_table_and_the_next_one_fills_it(node):
     assert node.sql("SELECT count(*), sum(power_kwh) FROM sent")["rows"] == [[6, 2407.5]]
 
 
-def test_a_web_server_of_the_own_network_is_read_only_where_that_is_allowed(node, cluster, tmp_path):
+def test_a_web_server_on_a_private_network_is_read_only_if_that_network_is_allowed(node, cluster, tmp_path):
     (tmp_path / "a.csv").write_bytes(EXPORT)
     pq.write_table(pa.table({"a": range(3)}), tmp_path / "a.parquet")
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
@@ -206,7 +209,7 @@ def test_a_bucket_is_written_queried_and_loaded(node):
     server.stop()
 
 
-def test_files_and_python_are_rights_that_the_superuser_gives(node, tmp_path):
+def test_files_and_python_are_privileges_that_only_the_superuser_grants(node, tmp_path):
     (tmp_path / "a.csv").write_text("n\n1\n")
     needs = {
         "FILES": f"SELECT * FROM read_csv('{tmp_path}/a.csv')",
@@ -223,7 +226,7 @@ def test_files_and_python_are_rights_that_the_superuser_gives(node, tmp_path):
             connection.execute(statement)
 
 
-def test_a_copy_that_is_not_waited_for_goes_on(node, tmp_path):
+def test_a_copy_continues_in_the_background_without_wait_for_completion(node, tmp_path):
     (tmp_path / "a.csv").write_text("n\n1\n")
     node.sql("CREATE TABLE later (n int PRIMARY KEY)")
     assert node.sql(f"COPY later FROM '{tmp_path}/a.csv' WITH (wait_for_completion = false)")["rowcount"] == -1

@@ -1,4 +1,4 @@
-"""Foreign tables of a real PostgreSQL, and of cratepy itself."""
+"""Tests foreign tables on a real PostgreSQL server and on cratepy itself."""
 
 import glob
 import socket
@@ -55,7 +55,7 @@ def link(node):
 
 
 @pytest.mark.parametrize("user", ["postgres", "crate"])
-def test_answers_are_those_of_a_local_table_and_the_work_is_done_there(request, cluster, node, link, user):
+def test_results_match_a_local_table_and_the_work_is_pushed_down(request, cluster, node, link, user):
     link(cluster.nodes[1].psql_port if user == "crate" else request.getfixturevalue("postgres").info.port, user)
     for query, pushed in QUERIES.items():
         assert node.sql(query.format("near.orders"))["rows"] == node.sql(query.format("far.orders"))["rows"], query
@@ -133,7 +133,7 @@ def test_infinite_dates_in_arrays_are_the_first_and_the_last_day(node, link, pos
     assert node.sql("SELECT days[1]::text, days[2]::text FROM near.ends")["rows"] == [["0001-01-01", "9999-12-31"]]
 
 
-def test_a_server_that_is_slow_or_changed_is_told_of(node, link, postgres):
+def test_a_slow_or_changed_remote_table_gives_a_clear_error(node, link, postgres):
     postgres.execute("CREATE TABLE far.changing AS SELECT 1 AS a, 2 AS b")
     link(postgres.info.port, "postgres")
     postgres.execute("ALTER TABLE far.changing DROP a, ALTER b TYPE text USING 'two'")
@@ -147,7 +147,7 @@ def test_a_server_that_is_slow_or_changed_is_told_of(node, link, postgres):
             connection.execute("SELECT * FROM near.slow")
 
 
-def test_a_server_that_is_gone_is_named(link):
+def test_the_error_for_an_unreachable_server_names_it(link):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         with pytest.raises(SqlError, match="server next"):

@@ -1,4 +1,6 @@
-"""A node whose disk fills up refuses writes with 53100, answers reads, and goes on when there is space; no row is lost."""
+"""Tests that a node with a full disk rejects writes with 53100, still serves reads, recovers when there is space, and
+loses no row.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ STATES = "SELECT DISTINCT state FROM sys.shards WHERE table_name = 'filled'"
 
 @pytest.fixture
 def small(tmp_path: Path) -> Iterator[Cluster]:
-    """A node on a tmpfs of 32 MB; repositories may be there, too, or beside it."""
+    """A node on a tmpfs of 32 MB. Repositories are allowed on that disk and next to it."""
     if os.geteuid() != 0:
         pytest.skip("only root may mount a tmpfs")
     data = tmp_path / "node-1"
@@ -37,7 +39,7 @@ def small(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def fill(node: Node, first: int) -> tuple[int, SqlError]:
-    """Insert rows until one is refused: (the number of the first that was, why)."""
+    """Insert rows until one is rejected, and return that row's number and the error."""
     for number in range(first, first + 10_000):
         try:
             node.sql("INSERT INTO filled VALUES (?, ?)", [number, f"{number}" * 2_000])
@@ -52,7 +54,7 @@ def count(node: Node) -> int:
 
 
 def fill_up(node: Node) -> None:
-    """Insert rows, smaller and smaller ones, until the disk has no page left for any."""
+    """Insert ever smaller rows until none fits on the disk."""
     for size in (200_000, 20_000, 2_000):
         for number in range(10_000):
             try:
@@ -62,7 +64,7 @@ def fill_up(node: Node) -> None:
 
 
 def stuff(path: Path) -> None:
-    """Take the last pages, which no row fits in."""
+    """Fill the last free pages, which are too few for any row."""
     with (path / "filler").open("ab", buffering=0) as filler, contextlib.suppress(OSError):
         while True:
             filler.write(bytes(4096))
@@ -79,13 +81,13 @@ def test_on_a_full_disk_settings_change_and_tables_can_be_dropped_to_free_it(sma
     node.sql("CREATE TABLE filled (id BIGINT PRIMARY KEY, t TEXT) CLUSTERED INTO 2 SHARDS")
     fill_up(node)
     for number in range(100):
-        stuff(node.data)  # again and again: flushes give some space back
+        stuff(node.data)  # repeated, because flushes free some space
         node.sql(f"SET GLOBAL PERSISTENT stats.jobs_log_size = {number}")
     stuff(node.data)
     node.sql("CREATE VIEW doc.v AS SELECT 1")
     query = "SELECT id FROM sys.node_checks WHERE NOT passed AND id <> 102 ORDER BY id"
     assert node.sql(query)["rows"] == [[5], [6], [7]]
-    # It starts again, too, and still can.
+    # The node also restarts, and can still change the cluster state.
     node.kill()
     node.start()
     small.wait_ready()
@@ -106,14 +108,14 @@ def test_on_a_full_disk_settings_change_and_tables_can_be_dropped_to_free_it(sma
 
 def test_a_full_disk_refuses_writes_and_recovers(small: Cluster) -> None:
     (node,) = small.nodes
-    # What happens behind the watermarks is asked here.
+    # This tests what happens beyond the watermarks.
     node.sql("SET GLOBAL cluster.routing.allocation.disk.threshold_enabled = false")
     node.sql("CREATE TABLE filled (id INTEGER PRIMARY KEY, t TEXT) CLUSTERED INTO 2 SHARDS")
     ballast = node.data / "ballast"
-    # Half of the disk: whatever waits in the log to become segments, there is room for it when the ballast goes.
+    # Half of the disk, so that there is room to flush the whole translog once the ballast is removed.
     ballast.write_bytes(bytes(16 << 20))
     end, error = fill(node, 0)
-    for _ in range(20):  # until flushes free nothing any more
+    for _ in range(20):  # until flushes no longer free any space
         time.sleep(0.5)
         end, error = fill(node, end)
     assert (error.status, error.code) == (403, 4030)
@@ -158,7 +160,7 @@ def test_snapshots_and_restores_that_do_not_fit_fail_with_the_reason_and_leave_n
         node.sql(f"CREATE SNAPSHOT inside.s TABLE filled {waits}")
     node.sql("DROP TABLE filled")
     (node.data / "filler").unlink()
-    # Too little for the table, and not so little that the node gets no shards.
+    # Too little space for the table, but enough for the node to be assigned shards.
     with (node.data / "filler").open("wb") as filler:
         filler.write(bytes(free_bytes(node.data) - 5_300_000))
     with pytest.raises(SqlError, match="No space left"):
@@ -172,7 +174,7 @@ def test_snapshots_and_restores_that_do_not_fit_fail_with_the_reason_and_leave_n
     assert node.sql("SELECT state FROM sys.snapshots WHERE repository = 'inside' ORDER BY 1")["rows"][-1] == ["SUCCESS"]
 
 
-def test_a_resize_without_room_is_given_up_and_the_table_keeps_its_rows(small: Cluster) -> None:
+def test_a_resize_without_disk_space_is_aborted_and_the_table_keeps_its_rows(small: Cluster) -> None:
     (node,) = small.nodes
     node.sql("CREATE TABLE filled (id INT PRIMARY KEY, t TEXT) CLUSTERED INTO 1 SHARDS")
     for part in range(6):

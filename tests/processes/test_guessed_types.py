@@ -1,4 +1,6 @@
-"""A guessed type never changes a value: whatever way a value comes in, it comes back equal or its row is refused."""
+"""Tests that a guessed type never changes a value: on every write path, the value is read back equal or its row is
+rejected.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ Rows = list[tuple[int, Any]]
 
 @dataclass(frozen=True)
 class Target:
-    """Where the ways in write: a column of a table, through one node."""
+    """The target of the write paths: a column of a table, reached through one node."""
 
     node: Node
     connection: psycopg.Connection[Any]
@@ -42,7 +44,7 @@ class Target:
         return f"INSERT INTO {self.table} (id, {self.column})"
 
     def attempt(self, sql: str, **more: Any) -> None:
-        """Run a statement that may refuse its values, and nothing else."""
+        """Run a statement. It may fail with a cast error, but with no other error."""
         try:
             self.node.sql(sql, **more)
         except SqlError as error:
@@ -166,9 +168,9 @@ WAYS: Final[tuple[Way, ...]] = (
     by_literals, by_queries, by_arguments, by_bulk, by_unnest, by_updates, by_bulk_update, by_upserts,
     by_json_file, by_json_upload,
 )  # fmt: skip
-#: These carry no types, so they are tried on columns of scalars that exist already.
+#: These paths carry no types, so they are used only on existing scalar columns.
 TEXT_WAYS: Final[tuple[Way, ...]] = (by_text_parameters, by_copy_from_stdin, by_csv_file, by_csv_upload)
-#: Each puts a value into a column of another shape.
+#: Each function wraps a value for a column of a different shape.
 SHAPES: Final[tuple[Callable[[Any], Any], ...]] = (
     lambda value: value,
     lambda value: [value],
@@ -178,7 +180,7 @@ SHAPES: Final[tuple[Callable[[Any], Any], ...]] = (
 
 
 def is_same(sent: Any, stored: Any) -> bool:
-    """Tell whether two JSON values are equal. Numbers are compared exactly, and true is not 1."""
+    """Return True if two JSON values are equal. Numbers are compared exactly, and true is not 1."""
     if isinstance(sent, dict):
         return (
             isinstance(stored, dict) and sent.keys() == stored.keys() and is_same([*sent.values()], [*stored.values()])
@@ -197,7 +199,7 @@ def readings_of(text: str) -> list[Any]:
 
 
 def parse_strings(value: Any) -> Any:
-    """Return a JSON value in which each string that spells a JSON value is that value."""
+    """Return the JSON value with each string that spells a JSON value replaced by that value."""
     if isinstance(value, dict):
         return {key: parse_strings(part) for key, part in value.items()}
     if isinstance(value, list):
@@ -250,8 +252,11 @@ def test_each_value_comes_back_equal_or_is_refused(
     node.sql(f"DROP TABLE {table}")
 
 
-def test_writers_on_all_nodes_race_with_a_widening_and_every_copy_has_their_values(cluster: Cluster) -> None:
-    """One node sends small integers, one a fraction, and one an integer that no double holds: one of the last two loses."""
+def test_concurrent_writers_race_with_a_widening_and_every_copy_has_their_values(cluster: Cluster) -> None:
+    """The nodes send a small integer, a fraction, and an integer that no double can hold.
+
+    One of the last two must be rejected.
+    """
     first = cluster.nodes[0]
     first.sql("CREATE TABLE guessed_race (id INT, o OBJECT) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 2)")
     wait_until_green(first)

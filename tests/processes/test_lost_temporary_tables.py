@@ -1,4 +1,6 @@
-"""A session ends with 57P01 when something else removes its temporary table, and leaves the permanent one alone."""
+"""Tests that a session ends with 57P01 when something else removes its temporary table, and leaves the permanent table
+untouched.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +80,7 @@ def test_a_rename_by_another_session_ends_the_session(cluster: Cluster, other: C
         _assert_ends(session, other, "simple")
 
 
-def test_a_session_goes_on_after_it_removed_its_own_relations(cluster: Cluster, other: Connection) -> None:
+def test_a_session_continues_after_removing_its_own_relations(cluster: Cluster, other: Connection) -> None:
     with _connect(cluster) as session:
         for create, remove in (
             ("TABLE shadowed (id INT)", "DROP TABLE shadowed"),

@@ -1,4 +1,4 @@
-"""REFRESH and OPTIMIZE reach every shard of a table, whichever node is asked."""
+"""Tests that REFRESH and OPTIMIZE reach every shard of a table, from any node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def _value(node: Node, statement: str) -> object:
     return node.sql(statement)["rows"][0][0]
 
 
-def test_optimize_joins_segments_and_frees_deleted_rows_on_all_nodes(cluster: Cluster) -> None:
+def test_optimize_merges_segments_and_frees_deleted_rows_on_all_nodes(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.sql(
         "CREATE TABLE optimized (id INTEGER PRIMARY KEY, a TEXT) CLUSTERED INTO 6 SHARDS WITH (refresh_interval = 0)"
@@ -24,7 +24,7 @@ def test_optimize_joins_segments_and_frees_deleted_rows_on_all_nodes(cluster: Cl
     node.sql("DELETE FROM optimized WHERE id < 150")
     node.sql("REFRESH TABLE optimized")
     of_table = "FROM sys.segments WHERE table_name = 'optimized' AND primary"
-    # A slow machine may have begun to merge them by itself.
+    # On a slow machine, background merges may have started already.
     assert 6 < _value(node, f"SELECT count(*) {of_table}") <= 24
     assert 0 < _value(node, f"SELECT sum(deleted_docs) {of_table}") <= 150
     assert cluster.nodes[1].sql("OPTIMIZE TABLE optimized WITH (max_num_segments = 1)")["rowcount"] == 1
@@ -53,12 +53,12 @@ def test_options_and_names_are_checked_before_anything_is_done(cluster: Cluster)
     assert node.sql(f"OPTIMIZE TABLE {both} WITH (flush = false, only_expunge_deletes = true)")["rowcount"] == 2
 
 
-def test_shards_and_segments_tell_what_was_done_with_them(cluster: Cluster) -> None:
+def test_sys_shards_and_sys_segments_reflect_flushes_and_refreshes(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.sql(
         "CREATE TABLE told (id INTEGER PRIMARY KEY, a TEXT) CLUSTERED INTO 3 SHARDS WITH (codec = 'best_compression')"
     )
-    wait_until_green(node)  # A replica that begins after OPTIMIZE has a segment that is not flushed.
+    wait_until_green(node)  # A replica that starts after OPTIMIZE would have an unflushed segment.
     values = ", ".join(f"({i}, '{'text ' * 20}')" for i in range(600))
     node.sql(f"INSERT INTO told VALUES {values}")
     shards = "FROM sys.shards WHERE table_name = 'told' AND primary"
@@ -92,7 +92,7 @@ def test_shards_and_segments_tell_what_was_done_with_them(cluster: Cluster) -> N
     )
 
 
-def test_the_disk_of_a_node_is_the_one_its_data_is_on(cluster: Cluster) -> None:
+def test_sys_nodes_reports_the_disk_of_the_data_directory(cluster: Cluster) -> None:
     for node in cluster.nodes:
         size, path, used = node.sql(
             "SELECT fs['total']['size'], fs['data'][1]['path'], heap['used'] FROM sys.nodes ORDER BY name LIMIT 1"

@@ -1,4 +1,6 @@
-"""Shards move between real nodes while clients write and read: by order, for balance, and before a node is taken out. Nobody notices."""
+"""Tests that clients do not notice shard relocations between real nodes: by REROUTE, by rebalancing, and before a
+decommission.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ from tests.chaos.clients import Clients
 from tests.chaos.history import History
 from tests.processes.test_copies import wait_until_green
 
-#: What clients may be told that ask a node which is being taken out.
+#: The errors that clients of a node being decommissioned may get.
 GONE = {"not connected", "connection lost", "57P01 terminating connection due to administrator command"}
 
 
@@ -38,7 +40,7 @@ def _clients(nodes: list[Node], replicas: int, shards: int) -> Clients:
 
 
 @pytest.mark.parametrize("replicas", [0, 1])
-def test_shards_are_moved_by_order_under_writes(tmp_path: Path, replicas: int) -> None:
+def test_shards_are_relocated_by_reroute_under_writes(tmp_path: Path, replicas: int) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]
         clients = _clients(cluster.nodes, replicas, shards=1)
@@ -59,7 +61,7 @@ def test_shards_are_moved_by_order_under_writes(tmp_path: Path, replicas: int) -
         assert clients.history.judged_at_the_end(first, ["t"]) == []
 
 
-def test_a_node_joins_and_another_is_taken_out_under_writes(tmp_path: Path) -> None:
+def test_a_node_joins_and_another_is_decommissioned_under_writes(tmp_path: Path) -> None:
     with Cluster(tmp_path, 4) as cluster:
         *rest, last = cluster.nodes
         last.stop()

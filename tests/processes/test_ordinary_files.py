@@ -1,4 +1,4 @@
-"""Files as other programs write them are read by queries, by COPY FROM and by uploads."""
+"""Tests that queries, COPY FROM and uploads read files as other programs write them."""
 
 import json
 from decimal import Decimal
@@ -62,7 +62,7 @@ def stored(node, table, columns="*"):
         ('id,n\n1,"C:\\dir\\"\n2,"\\\\host"\n', ["id", "n"], [[1, "C:\\dir\\"], [2, "\\\\host"]], None),
     ],
 )
-def test_the_structure_of_a_csv_file_is_found_and_each_guess_is_told(node, tmp_path, text, names, rows, notice):
+def test_the_structure_of_a_csv_file_is_detected_and_each_guess_is_reported(node, tmp_path, text, names, rows, notice):
     write(tmp_path, {"a.csv": text})
     sql = f"SELECT * FROM read_csv('{tmp_path}/a.csv')"
     found = node.sql(sql)
@@ -139,7 +139,7 @@ def test_folders_and_file_names_are_columns(node, tmp_path):
         node.sql(f"SELECT v FROM {source}")
 
 
-def test_parquet_values_arrive_unchanged_by_every_way_in(node, tmp_path):
+def test_parquet_values_arrive_unchanged_through_every_load_path(node, tmp_path):
     mapping, wide, far = pa.map_(pa.string(), pa.int64()), pa.decimal256(76, 38), pa.timestamp("ms")
     leaves = {
         "m": (mapping, [], {}),

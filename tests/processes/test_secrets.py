@@ -1,4 +1,4 @@
-"""No system table of a running node shows a secret of a statement, whether that succeeded or failed."""
+"""Tests that no system table shows a statement's secrets, whether the statement succeeded or failed."""
 
 import contextlib
 import re
@@ -71,8 +71,8 @@ def test_a_view_does_not_show_the_credentials_of_its_files(cluster, tmp_path):
     assert shown == [[query, query, f" {query};"]]
 
 
-def test_only_the_superuser_subscribes_to_the_own_machine(cluster):
-    """The publisher would trust ``crate`` from there, and give an administrator all rows."""
+def test_only_the_superuser_may_subscribe_to_a_publisher_on_the_same_machine(cluster):
+    """The publisher would trust ``crate`` from localhost, and so give an administrator all rows."""
     node = cluster.nodes[0]
     node.sql("CREATE USER copier")
     node.sql("GRANT AL TO copier")

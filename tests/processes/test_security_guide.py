@@ -1,6 +1,7 @@
-"""From first start to a locked-down node: the statements, settings and commands of docs/operations/security.md as they are typed.
+"""Runs the statements, settings and commands of docs/operations/security.md verbatim, from first start to a locked-down
+node.
 
-Only addresses and ports are those of this machine.
+Only addresses and ports are replaced with those of this machine.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ pytestmark = pytest.mark.skipif(
 
 
 class Newcomer:
-    """Somebody who has the page, a shell and an empty directory."""
+    """A new user with the guide, a shell and an empty directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.http, self.psql, self.transport = free_ports(3)
 
     def example(self, language: str, first_words: str) -> str:
-        """The block of the page that has these words, with the addresses of this machine."""
+        """Return the guide's code block that contains these words, with this machine's addresses substituted."""
         blocks = re.findall(rf"^ *```{language}\n(.*?)^ *```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
         (found,) = (textwrap.dedent(block) for block in blocks if first_words in block)
         for theirs, ours in (
@@ -49,7 +50,7 @@ class Newcomer:
 
     @contextmanager
     def node(self, settings: str) -> Iterator[None]:
-        """Runs while the block does, with such a ``crate.yml``."""
+        """Run a node with the given ``crate.yml`` for the duration of the ``with`` block."""
         (self.directory / "crate.yml").write_text(settings)
         log = self.directory / "log"
         command = [sys.executable, "-m", "cratepy", "start", "--config", "crate.yml", "-C", f"http.port={self.http}"]
@@ -67,7 +68,10 @@ class Newcomer:
             assert process.wait(30) == 0, tail(log)
 
     def run(self, command: str, password: str = "") -> str:
-        """What a command prints, errors, too. It gets the password as it asks for it."""
+        """Run a shell command and return its output, including errors.
+
+        The password is supplied in the environment and on standard input.
+        """
         done = subprocess.run(
             ["bash", "-c", command],
             cwd=self.directory,
@@ -82,7 +86,7 @@ class Newcomer:
         return done.stdout + done.stderr
 
     def as_crate(self, statements: str) -> list[str]:
-        """The first value of each answer."""
+        """Run statements as the superuser, and return the first value of each result."""
         address = f"host=127.0.0.1 port={self.psql} user=crate dbname=doc"
         with psycopg.connect(address, autocommit=True) as connection:
             texts = [text for text in re.sub(r" --.*", "", statements).split(";") if text.strip()]

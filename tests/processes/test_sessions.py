@@ -1,4 +1,4 @@
-"""What a session finds of itself in the system tables: its cursors, and its statements that were refused."""
+"""Tests what the system tables show about a session: its cursors and its failed statements."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_refused_statements_are_in_the_log_with_their_error(cluster: Cluster) ->
     assert {row[4:] for row in rows} == {(session, True)}
 
 
-def test_a_huge_text_is_not_kept_whole(cluster: Cluster) -> None:
+def test_a_huge_statement_is_truncated_in_the_log(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     with _connect(node) as connection:
         try:
@@ -81,7 +81,7 @@ def test_a_huge_text_is_not_kept_whole(cluster: Cluster) -> None:
 
 
 def test_big_messages_arrive_whatever_their_size(cluster: Cluster) -> None:
-    """Bytes that wait in the socket when a first part was taken are not told of again."""
+    """Edge-triggered epoll does not report the bytes that remain in the socket after the first read."""
     with _connect(cluster.nodes[0]) as connection:
         for size in (60_000, 70_000, 130_000, 260_000):
             assert connection.execute(f"SELECT length('{'x' * size}')").fetchall() == [(size,)]
@@ -89,7 +89,7 @@ def test_big_messages_arrive_whatever_their_size(cluster: Cluster) -> None:
             assert connection.execute("SELECT length(%s::text)", ("x" * size,)).fetchall() == [(size,)]
 
 
-def test_a_statement_whose_client_hung_up_says_so_in_the_log(cluster: Cluster) -> None:
+def test_a_statement_cancelled_by_a_disconnect_is_logged_with_that_reason(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     text = "SELECT count(*) FROM generate_series(1, 100000) a, generate_series(1, 1000000) b"
     body = json.dumps({"stmt": text})
@@ -100,7 +100,7 @@ def test_a_statement_whose_client_hung_up_says_so_in_the_log(cluster: Cluster) -
 
 
 def _rows(node: Node, query: str, argument: str) -> list[list[Any]]:
-    """The first rows the query gives, within ten seconds."""
+    """Poll the query for up to ten seconds, and return its first non-empty result."""
     end = time.monotonic() + 10
     while not (rows := node.sql(query, [argument])["rows"]):
         assert time.monotonic() < end, query

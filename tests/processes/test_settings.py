@@ -1,4 +1,4 @@
-"""Settings of a node have their effect, or their client is warned."""
+"""Tests that node settings take effect, and that a client is warned about settings without effect."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_limits_ports_and_warnings(tmp_path: Path) -> None:
         assert node.sql(f"SELECT length('{'x' * 270_000}')")["rows"] == [[270_000]]
         with pytest.raises(SqlError, match=r"`statement_max_length` \(280000 allowed"):
             node.sql(f"SELECT length('{'x' * 280_000}')")
-        with pytest.raises(ValueError, match="Expecting value"):  # the refusal of a body is no JSON
+        with pytest.raises(ValueError, match="Expecting value"):  # the 413 response is not JSON
             node.sql("SELECT length(?)", ["x" * 300 * 1024])
         ((ports,),) = node.sql("SELECT port FROM sys.nodes")["rows"]
         assert ports == {"http": 7777, "psql": 7778, "transport": node.transport_port}

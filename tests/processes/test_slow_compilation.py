@@ -1,4 +1,4 @@
-"""A statement that is still being compiled is listed in sys.jobs, and can be stopped in every way."""
+"""Tests that a statement that is still compiling is listed in sys.jobs and can be stopped by every mechanism."""
 
 from __future__ import annotations
 

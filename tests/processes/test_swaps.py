@@ -1,4 +1,6 @@
-"""Tables are swapped while they are written and read: no statement fails, and each row is in the table that had the name."""
+"""Tests swapping tables during reads and writes: no statement fails, and each row lands in the table
+that had the name.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,7 @@ def test_no_statement_fails_while_tables_are_swapped(cluster: Cluster) -> None:
                 assert node.sql("UPDATE swapped SET n = n + 1 WHERE id = 0")["rowcount"] == 1
                 assert len(node.sql("SELECT n FROM swapped WHERE id = 0")["rows"]) == 1
                 assert node.sql("SELECT count(*) FROM swapped WHERE id >= 0")["rows"][0][0] > 0
-            except Exception as error:  # each is a finding, told below
+            except Exception as error:  # collected and asserted on below
                 failures.append(error)
 
     threads = [threading.Thread(target=work, args=(node,)) for node in cluster.nodes]

@@ -1,4 +1,4 @@
-"""Optimistic concurrency as clients use it: versions read, expected, refused, and told by RETURNING."""
+"""Tests optimistic concurrency control as clients use it: reading versions, conditional writes and RETURNING."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def _rows(node: Node, statement: str, *parameters: object) -> list[list[object]]
     return rows
 
 
-def test_a_write_that_expects_a_version_meets_it_or_does_nothing(cluster: Cluster) -> None:
+def test_a_conditional_write_applies_only_if_the_version_matches(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.sql("CREATE TABLE versions (id INTEGER PRIMARY KEY, a TEXT)")
     node.sql("INSERT INTO versions VALUES (1, 'a')")
@@ -44,7 +44,7 @@ def test_versions_without_the_key_or_an_equality_are_refused(cluster: Cluster, w
         assert refused.value.code == 4003
 
 
-def test_returning_tells_versions_of_every_kind_of_write(cluster: Cluster) -> None:
+def test_returning_gives_the_versions_for_every_kind_of_write(cluster: Cluster) -> None:
     node = cluster.nodes[2]
     node.sql("CREATE TABLE returned_versions (id INTEGER PRIMARY KEY, a TEXT) CLUSTERED INTO 1 SHARDS")
     told = "RETURNING _id, _version, _seq_no, _primary_term, a"
@@ -93,8 +93,8 @@ def test_many_keys_of_an_array_are_read_in_real_time_on_all_nodes(cluster: Clust
     assert [item["rowcount"] for item in bulk] == [2, 0, 0]
 
 
-def test_updates_and_deletes_by_predicate_lose_nothing_to_each_other(cluster: Cluster) -> None:
-    """Every statement changes every row it means exactly once, however many run at a time and on whatever node."""
+def test_concurrent_updates_and_deletes_by_predicate_lose_no_changes(cluster: Cluster) -> None:
+    """Every statement changes each matching row exactly once, however many run concurrently and on whichever nodes."""
     first = cluster.nodes[0]
     first.sql("CREATE TABLE contended (id INTEGER PRIMARY KEY, n BIGINT, m BIGINT) CLUSTERED INTO 3 SHARDS")
     first.sql("INSERT INTO contended SELECT x, 0, 0 FROM generate_series(1, 3000) t (x)")

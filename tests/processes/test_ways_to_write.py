@@ -1,4 +1,6 @@
-"""A value means the same however it is written: alone, among others, in bulk, by a query, an update or an upsert."""
+"""Tests that a value means the same on every write path: alone, with other rows, in bulk, or through a query, update or
+upsert.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,8 @@ VALUES: Final[list[Any]] = [
     True, 0, -129, 2**31, 2**63, 1e39, 7.005, -0.0, "", "abc  ", "abcd", " 5 ", "1.5", "101", "::ffff:1.2.3.4", "2020-01-01T10:00:00+02:00",
     [], [None], [1, 2], [1.5, None], ["a", "bcde"], {"a": "7", "b": 2**63}, {"a": "x"},
 ]  # fmt: skip
-#: Way → how it writes the value ``?`` into the row with the id; ``other`` is another row, and both exist where they have to.
+#: For each write path, the statement that writes the value ``?`` to the row ``id``. ``other`` is another row. Rows that
+#: must exist are inserted first.
 WAYS: Final = {
     "alone": "INSERT INTO {table} (id, v) VALUES ({id}, ?)",
     "among others": "INSERT INTO {table} (id, v) VALUES ({id}, ?), ({other}, NULL)",
@@ -37,7 +40,10 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 
 def _refused(node: Node, statement: str, value: Any, *, in_bulk: bool) -> bool:
-    """Whether the value is not written; for whatever reason, as statements that do not fit say so in words of their own."""
+    """Return True if the value is rejected.
+
+    Any error but an internal one counts, because each statement has its own message.
+    """
     try:
         if not in_bulk:
             node.sql(statement, [value])
@@ -50,7 +56,7 @@ def _refused(node: Node, statement: str, value: Any, *, in_bulk: bool) -> bool:
 
 
 @pytest.mark.parametrize("data_type", TYPES)
-def test_a_value_means_the_same_in_every_way(node: Node, data_type: str) -> None:
+def test_a_value_means_the_same_on_every_write_path(node: Node, data_type: str) -> None:
     table = f"t{TYPES.index(data_type)}"
     node.sql(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, v {data_type}) CLUSTERED INTO 1 SHARDS")
     cases = [(way, in_bulk) for way in WAYS for in_bulk in (False, True) if not (in_bulk and "RETURNING" in way)]

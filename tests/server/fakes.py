@@ -1,4 +1,4 @@
-"""A compiler and an execution service for tests of the protocols: a few texts they know, nothing behind them."""
+"""Provides a fake compiler and execution service for protocol tests. They know a few SQL texts and have no storage."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def _query_plan(leaf: KeyRead | RowCount, columns: tuple[OutputColumn, ...]) -> 
 
 
 def get_plan(columns: tuple[OutputColumn, ...]) -> QueryPlan:
-    """A read by key."""
+    """Return the plan of a read by key."""
     return _query_plan(KeyRead(table_uuid="u", table=TABLE, keys=(), columns=()), columns)
 
 
@@ -75,7 +75,7 @@ Run = Callable[[StatementContext], Result]
 
 
 class Fakes:
-    """``know`` teaches a text; ``contexts`` and ``bulks`` are what was run."""
+    """The fake services. ``know`` registers a SQL text; ``contexts`` and ``bulks`` record what was executed."""
 
     def __init__(self) -> None:
         self.cluster = FakeCluster()
@@ -90,7 +90,7 @@ class Fakes:
         self.is_blocked = trio.Event()
         self._reasons: dict[str, CrateError] = {}
         self.bulk_error_at: dict[int, CrateError] = {}
-        #: Whether single inserts are begun without waiting; then ``disk`` has those that were not told yet while it is held.
+        #: If True, single inserts start on the fast path. ``disk`` holds their callbacks while ``is_disk_held`` is set.
         self.begins_inserts = False
         self.is_disk_held = False
         self.disk: list[Callable[[CrateError | None], None]] = []
@@ -112,7 +112,7 @@ class Fakes:
         self.runs[text] = run or (lambda context: Result(columns=columns, rows=list(rows)))
 
     def know_user(self, text: str) -> None:
-        """``text`` asks who the session's user is."""
+        """Register ``text`` as a query that returns the session's user."""
         columns = columns_of(("user", TEXT))
         self.know(text, columns, run=lambda context: Result(columns=columns, rows=[(context.user,)]))
 
@@ -178,7 +178,7 @@ class Fakes:
         return Unanswered.PENDING
 
     def let_disk_go(self, error: CrateError | None = None) -> None:
-        """The outcome of all inserts that wait."""
+        """Complete all pending inserts, with ``error`` if one is given."""
         waiting, self.disk = self.disk, []
         for end in waiting:
             end(error)
@@ -236,7 +236,7 @@ class Fakes:
 
 
 def know_blocking(fakes: Fakes) -> None:
-    """``block`` waits until it is cancelled."""
+    """Register the statement ``block``, which waits until it is cancelled."""
     fakes.know("block", columns_of(("a", INTEGER)))
 
 
@@ -314,7 +314,7 @@ COUNT = _query_plan(RowCount(table_uuid="u", table=TABLE, columns=COUNT_COLUMNS)
 
 @asynccontextmanager
 async def serving(server: Any) -> AsyncIterator[int]:
-    """The server on a port of its own; the port."""
+    """Run the server on a free loopback port, and yield the port."""
     listener = socket.socket()
     listener.setblocking(False)
     listener.bind(("127.0.0.1", 0))

@@ -1,4 +1,4 @@
-"""What a connection answers without its task, and what it must leave to it."""
+"""Tests what the fast path handles, and what it must leave to the connection's task."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def _query(chars: int) -> bytes:
     return b"Q" + struct.pack(">i", 4 + len(text)) + text
 
 
-def test_bytes_that_were_not_taken_wake_the_task() -> None:
-    """The poll tells once that bytes came, however many: those behind the first receive would wait for ever."""
+def test_unread_bytes_wake_the_task() -> None:
+    """Epoll reports new data only once, so bytes beyond the first read would otherwise wait forever."""
 
     async def run() -> None:
         ours, theirs = socket.socketpair()

@@ -1,4 +1,4 @@
-"""Logging in: by SCRAM with real drivers, by Basic, and not at all; wrong ones are slowed down and told nothing."""
+"""Tests logins by SCRAM with real drivers and by HTTP Basic, and that failed logins are delayed and reveal nothing."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_drivers_log_in_with_a_password() -> None:
 
 
 @pytest.mark.parametrize("user", ["ann", "bare", "nobody", "readers"])
-def test_all_who_do_not_get_in_hear_the_same(user: str) -> None:
+def test_all_failed_logins_get_the_same_error(user: str) -> None:
     def client(port: int) -> None:
         with pytest.raises(psycopg.OperationalError, match=f'password authentication failed for user "{user}"'):
             _psycopg(port, user, "wrong")
@@ -184,7 +184,7 @@ def test_rules_decide_before_passwords() -> None:
 
 
 def test_a_verifier_is_what_postgresql_makes() -> None:
-    """RFC 7677 §3: user, pencil and its nonces."""
+    """The example of RFC 7677 §3, with user ``user``, password ``pencil`` and its nonces."""
     salt = base64.b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
     text = (
         f"SCRAM-SHA-256$4096:{base64.b64encode(salt).decode()}$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY="
@@ -202,7 +202,7 @@ def test_a_verifier_is_what_postgresql_makes() -> None:
 
 
 @pytest.mark.parametrize("password", ["", "x" * (limits.PASSWORD_CHARS_MAX + 1)])
-def test_what_cannot_be_a_password(password: str) -> None:
+def test_empty_and_overlong_passwords_are_rejected(password: str) -> None:
     with pytest.raises(BadRequest):
         make_verifier(password)
     assert not is_password(password, make_verifier("x" * limits.PASSWORD_CHARS_MAX))
@@ -212,10 +212,10 @@ def test_what_cannot_be_a_password(password: str) -> None:
     ("slow_part", "rule", "most_allowed"),
     [
         ("cratepy.server.authentication.is_password", Rule(method="password"), limits.PASSWORD_CHECKS_MAX),
-        ("cratepy.server.host_based._has_name", Rule(address="a.example"), limits.RESOLVER_LOOKUPS_MAX),
+        ("cratepy.server.host_based._matches_host_name", Rule(address="a.example"), limits.RESOLVER_LOOKUPS_MAX),
     ],
 )
-def test_those_who_want_in_do_not_take_all_threads(
+def test_logins_use_a_limited_number_of_threads(
     slow_part: str, rule: Rule, most_allowed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running, most = 0, 0
@@ -248,10 +248,10 @@ def test_those_who_want_in_do_not_take_all_threads(
     assert most == most_allowed
 
 
-# --- those who do not log in -----------------------------------------------------------------------------------------
+# --- unauthenticated clients ---
 
 
-def test_a_large_body_is_not_received_from_strangers() -> None:
+def test_a_large_body_is_not_read_from_an_unauthenticated_client() -> None:
     def client(port: int) -> list[bytes]:
         answers = []
         for password in ("wrong", PASSWORD):
@@ -270,7 +270,9 @@ def test_a_large_body_is_not_received_from_strangers() -> None:
 
 
 @pytest.mark.parametrize("server_type", [_postgres, _http])
-def test_those_who_say_nothing_make_room(server_type: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_silent_unauthenticated_connection_is_closed_when_there_are_too_many(
+    server_type: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "STRANGERS_MAX", 3)
 
     def client(port: int) -> list[bytes]:
@@ -286,10 +288,10 @@ def test_one_user_does_not_take_all_connections(monkeypatch: pytest.MonkeyPatch)
     def client(port: int) -> None:
         options = {"host": "127.0.0.1", "port": port, "dbname": "crate"}
         with psycopg.connect(user="ann", password=PASSWORD, **options):
-            with pytest.raises(psycopg.OperationalError, match='user "ann" has 1 connections'):
+            with pytest.raises(psycopg.OperationalError, match='user "ann" already has the maximum of 1 connections'):
                 psycopg.connect(user="ann", password=PASSWORD, **options)
             psycopg.connect(user="crate", **options).close()
-        for _ in range(50):  # until the server has seen the end
+        for _ in range(50):  # until the server has noticed the disconnect
             try:
                 psycopg.connect(user="ann", password=PASSWORD, **options).close()
             except psycopg.OperationalError:

@@ -1,4 +1,6 @@
-"""The method ``trust`` applies to a browser only under the names of the node, which defeats DNS rebinding."""
+"""Tests that the method ``trust`` applies to a browser only under the node's own host names, which defeats DNS
+rebinding.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +44,7 @@ class _Socket:
 
 
 def _log_in(*requests: dict[str, str]) -> str:
-    """Return the user of the last of these requests of one connection to a node that trusts everybody."""
+    """Send these requests over one connection to a node that trusts every user, and return the user of the last."""
     authenticator = Authenticator(
         roles=lambda: {"ann": ANN}, clock=FakeClock(), rules=None, own_hosts=("", "DB.corp", "*.nodes.corp")
     )

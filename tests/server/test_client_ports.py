@@ -1,4 +1,4 @@
-"""Ports for clients: on the address of the settings, and on loopback, where the superuser is trusted."""
+"""Tests that client ports listen on the configured address and on loopback, where the superuser is trusted."""
 
 from __future__ import annotations
 
@@ -19,13 +19,14 @@ def _addresses(*settings: str) -> list[list[str]]:
         return [[listener.getsockname()[0] for listener in port.listeners] for port in (ports.http, ports.psql)]
 
 
-def test_one_address_is_enough_if_it_is_for_this_machine_or_for_all() -> None:
+def test_a_loopback_or_wildcard_address_needs_only_one_listener() -> None:
     assert _addresses() == [["127.0.0.1"]] * 2
     assert _addresses("network.host=0.0.0.0", "http.bind_host=::1") == [["::1"], ["0.0.0.0"]]
 
 
-def test_another_address_has_loopback_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_ports, "is_loopback", lambda host: host == "127.0.0.1")  # 127.0.0.2 is another machine's
+def test_any_other_address_gets_a_second_listener_on_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
+    # treat 127.0.0.2 as a non-loopback address
+    monkeypatch.setattr(client_ports, "is_loopback", lambda host: host == "127.0.0.1")
     assert _addresses("network.host=127.0.0.2") == [["127.0.0.2", "127.0.0.1"]] * 2
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -39,7 +40,7 @@ def test_another_address_has_loopback_beside_it(monkeypatch: pytest.MonkeyPatch)
             _addresses(f"http.port={number}")
 
 
-def test_a_port_is_shared_by_those_who_say_so() -> None:
+def test_a_port_is_shared_only_with_reuse_port() -> None:
     shared = "network.tcp.reuse_port=true"
     with open_client_ports(load_config(["http.port=0", "psql.port=0", shared])) as first:
         ports = [f"http.port={first.http.number}", f"psql.port={first.psql.number if first.psql else 0}"]

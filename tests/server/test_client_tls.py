@@ -1,4 +1,4 @@
-"""TLS for clients of both ports: with real drivers, certificates made by openssl, and clients that do it wrong."""
+"""Tests TLS on both client ports, with real drivers, certificates made by openssl, and misbehaving clients."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_a_password_is_bound_to_the_certificate(pki: Path) -> None:
     assert _talk(client, pki, authenticator=by_password) == (1,)
 
 
-def test_a_certificate_says_who_the_client_is(pki: Path) -> None:
+def test_a_client_certificate_authenticates_the_user(pki: Path) -> None:
     own = {"sslcert": str(pki / "ann.pem"), "sslkey": str(pki / "ann.key")}
 
     def client(port: int) -> Any:
@@ -135,8 +135,8 @@ def _startup(**words: str) -> bytes:
 
 
 @pytest.mark.parametrize(("protocol", "answer"), [("postgresql", b"R"), (None, b"E")])
-def test_tls_without_asking_first(pki: Path, protocol: str | None, answer: bytes) -> None:
-    """As ``sslnegotiation=direct`` of libpq 17 does it."""
+def test_direct_tls_requires_the_postgresql_alpn_protocol(pki: Path, protocol: str | None, answer: bytes) -> None:
+    """This is what ``sslnegotiation=direct`` does in libpq 17."""
     context = ssl.create_default_context(cafile=str(pki / "ca.pem"))
     if protocol is not None:
         context.set_alpn_protocols([protocol])
@@ -152,7 +152,7 @@ def test_tls_without_asking_first(pki: Path, protocol: str | None, answer: bytes
     assert _talk(client, pki) == answer
 
 
-def test_what_was_sent_in_the_clear_is_not_taken_for_encrypted(pki: Path) -> None:
+def test_plaintext_sent_after_an_ssl_request_is_rejected(pki: Path) -> None:
     def client(port: int) -> bytes:
         with socket.create_connection(("127.0.0.1", port), timeout=5) as plain:
             plain.sendall(struct.pack(">ii", 8, 80877103) + _startup(user="crate"))
@@ -162,7 +162,7 @@ def test_what_was_sent_in_the_clear_is_not_taken_for_encrypted(pki: Path) -> Non
 
 
 @pytest.mark.parametrize("hello", [b"\x16\x03\x01\xff\xff" + b"x" * 1000, b"\x16\x03\x01\x00\x05hello"])
-def test_wrong_records_end_their_connection_only(pki: Path, hello: bytes) -> None:
+def test_invalid_tls_records_end_only_their_own_connection(pki: Path, hello: bytes) -> None:
     def client(port: int) -> None:
         with socket.create_connection(("127.0.0.1", port), timeout=5) as plain:
             plain.sendall(hello)
@@ -175,19 +175,21 @@ def test_wrong_records_end_their_connection_only(pki: Path, hello: bytes) -> Non
 
 
 @pytest.mark.parametrize("is_http", [True, False])
-def test_half_open_handshakes_make_room(pki: Path, monkeypatch: pytest.MonkeyPatch, is_http: bool) -> None:
+def test_the_oldest_half_open_handshake_is_closed_when_there_are_too_many(
+    pki: Path, monkeypatch: pytest.MonkeyPatch, is_http: bool
+) -> None:
     monkeypatch.setattr(limits, "STRANGERS_MAX", 3)
 
     def client(port: int) -> int:
         half_open = [socket.create_connection(("127.0.0.1", port), timeout=10) for _ in range(4)]
         for each in half_open:
             each.sendall(b"\x16\x03\x01\x02\x00\x01")
-        return len(select.select(half_open, [], [], 5)[0])  # the server has nothing to say to the others
+        return len(select.select(half_open, [], [], 5)[0])  # the server sends nothing to the others
 
     assert _talk(client, pki, is_http=is_http) == 1, "the oldest is ended when there are too many"
 
 
-def test_a_pkcs12_file_is_as_good(pki: Path) -> None:
+def test_a_pkcs12_keystore_is_equivalent_to_pem_files(pki: Path) -> None:
     config = _config(pki, ssl__keystore_filepath=pki / "server.p12", ssl__keystore_password="pw")
     assert (
         ClientCertificates(config).for_protocol("psql").binding
@@ -202,10 +204,12 @@ def test_a_pkcs12_file_is_as_good(pki: Path) -> None:
         ({"ssl__key_filepath": "ann.key"}, "cannot use the certificate"),
         ({"ssl__certificate_filepath": "gone.pem"}, "No such file"),
         ({"ssl__keystore_filepath": "server.p12", "ssl__keystore_password": "wrong"}, "cannot use the certificate"),
-        ({"ssl__keystore_filepath": "old.jks"}, "PKCS12 of it with keytool"),
+        ({"ssl__keystore_filepath": "old.jks"}, "convert it to PKCS12 with keytool"),
     ],
 )
-def test_what_cannot_be_used_is_refused_at_the_start(pki: Path, changed: dict[str, str | None], error: str) -> None:
+def test_unusable_certificate_files_are_rejected_at_startup(
+    pki: Path, changed: dict[str, str | None], error: str
+) -> None:
     (pki / "old.jks").write_bytes(b"\xfe\xed\xfe\xed\0\0")
     options = {n: str(pki / v) if v is not None and n.endswith("filepath") else v for n, v in changed.items()}
     with pytest.raises(TlsError, match=error):
@@ -228,7 +232,7 @@ def test_a_changed_certificate_is_read_again(pki: Path, tmp_path: Path) -> None:
             shutil.copy(pki / "newer.key", tmp_path / "server.key")
             shutil.copy(pki / "newer.pem", tmp_path / "server.pem")
             with trio.fail_after(10):
-                while certificates.for_protocol("psql").binding == before.binding:  # noqa: ASYNC110 - nobody tells
+                while certificates.for_protocol("psql").binding == before.binding:  # noqa: ASYNC110 - there is no event
                     await trio.sleep(0.01)
             nursery.cancel_scope.cancel()
 

@@ -1,4 +1,4 @@
-"""A compilation leaves the event loop when it is slow, and its thread ends when its caller is cancelled."""
+"""Tests that a slow compilation leaves the event loop, and that its thread ends when the caller is cancelled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The first user from the environment: what is made, and what is refused at the start."""
+"""Tests the first user from the environment: which user is created, and which values are rejected at startup."""
 
 from __future__ import annotations
 
@@ -32,6 +32,6 @@ def test_a_password_makes_a_user(tmp_path: Path) -> None:
         ({"CRATEPY_PASSWORD": "x", "CRATEPY_USER": "crate"}, "which has no password"),
     ],
 )
-def test_what_would_let_nobody_in_is_refused(environment: dict[str, str], error: str) -> None:
+def test_a_user_who_could_never_log_in_is_rejected(environment: dict[str, str], error: str) -> None:
     with pytest.raises(BadRequest, match=error):
         first_user(environment)

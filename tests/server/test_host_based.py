@@ -1,4 +1,4 @@
-"""Rules: read from settings in their order, and the first that matches decides, as an independent model does."""
+"""Tests that rules are read from the settings in order, and that they match like an independent model."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ def test_without_rules() -> None:
         ("auth.host_based.enabled=perhaps", "must be true or false"),
         ("auth.host_based.config.1.method=guess", "must be one of trust, password"),
         ("auth.host_based.config.1.port=5", "unknown setting"),
-        ("auth.host_based.config.1.address=10.0.0.0/99", "no address and no network"),
-        ("auth.host_based.config.1.address=10.0.0.1:5432", "no address and no network"),
+        ("auth.host_based.config.1.address=10.0.0.0/99", "not a valid address or network"),
+        ("auth.host_based.config.1.address=10.0.0.1:5432", "not a valid address or network"),
         ("auth.host_based.config.1.ssl=maybe", "must be one of on, off, optional"),
     ],
 )
-def test_what_cannot_be_a_rule_is_refused(setting: str, error: str) -> None:
+def test_an_invalid_rule_is_rejected(setting: str, error: str) -> None:
     with pytest.raises(ConfigError, match=error):
         rules(setting)
 
@@ -50,11 +50,11 @@ def test_what_cannot_be_a_rule_is_refused(setting: str, error: str) -> None:
 @pytest.mark.parametrize(
     ("settings", "has_passwords", "said"),
     [
-        ([], False, "nobody has a password"),
+        ([], False, "no user has a password"),
         ([], True, ""),
         (["auth.host_based.enabled=true"], False, "there is no rule"),
-        (["auth.host_based.enabled=false"], True, "whoever reaches"),
-        (["auth.host_based.config.1.user=crate"], True, "whoever reaches"),
+        (["auth.host_based.enabled=false"], True, "any client that reaches"),
+        (["auth.host_based.config.1.user=crate"], True, "any client that reaches"),
         (["auth.host_based.config.1.user=crate", "auth.host_based.config.1.address=_local_"], True, ""),
         (["auth.host_based.config.1.method=password", "auth.host_based.config.2.method=trust"], True, ""),
         (["auth.host_based.config.1.ssl=on", "auth.host_based.config.1.method=cert"], False, ""),
@@ -62,18 +62,20 @@ def test_what_cannot_be_a_rule_is_refused(setting: str, error: str) -> None:
         (
             ["auth.host_based.config.1.method=password", "auth.host_based.config.0.protocol=http"],
             True,
-            "whoever reaches",
+            "any client that reaches",
         ),
     ],
 )
-def test_who_lets_in_everybody_or_nobody_is_told(settings: list[str], has_passwords: bool, said: str) -> None:
+def test_rules_that_admit_every_client_or_none_cause_a_warning(
+    settings: list[str], has_passwords: bool, said: str
+) -> None:
     found = warning(rules(*settings), has_passwords=has_passwords)
     assert said in found
     assert bool(said) == bool(found)
 
 
 def _matches(rule: Rule, client: Client) -> bool:
-    """The rule in other words."""
+    """An independent implementation of rule matching."""
     if rule.address == "_local_":
         is_there = client.address in ("127.0.0.1", "::1", "::ffff:127.0.0.1", "")
     elif rule.address:
@@ -89,7 +91,7 @@ def _matches(rule: Rule, client: Client) -> bool:
     )
 
 
-def test_each_cell_of_the_matrix() -> None:
+def test_every_combination_of_rule_and_client_matches_like_the_model() -> None:
     cells = 0
     for user, address, protocol, ssl in itertools.product(
         ("", "crate", "ann"),

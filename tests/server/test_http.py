@@ -1,4 +1,6 @@
-"""Raw requests and the ``crate`` driver against the listener; behind it a compiler and an execution that are fakes."""
+"""Tests the HTTP listener with raw requests and the ``crate`` driver, on top of a fake compiler and
+execution service.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,7 @@ class Wire:
         self.buffer = b""
 
     def reply(self, *, has_body: bool = True) -> tuple[int, dict[str, str], bytes]:
-        """The next reply; (0, {}, b"") if the server closed the connection."""
+        """Read the next response. Return (0, {}, b"") if the server closed the connection."""
         while b"\r\n\r\n" not in self.buffer:
             if not self._more():
                 return 0, {}, self.buffer
@@ -89,7 +91,7 @@ ONE_REPLY = '{"cols":["a"],"rows":[[1]],"rowcount":1,"duration":0.5}'
 UNREADABLE = "Expecting payload with `stmt` string and `args` or `bulk_args` arrays"
 
 
-def test_replies_are_those_of_the_real_server() -> None:
+def test_replies_match_those_of_cratedb() -> None:
     """Bodies and statuses from captured/http.jsonl."""
     fakes = Fakes()
     fakes.know("empty", columns_of(("a", INTEGER)), rows=[])
@@ -143,7 +145,7 @@ def test_replies_are_those_of_the_real_server() -> None:
     talk(client, fakes)
 
 
-def test_values_print_as_the_real_server_prints_them() -> None:
+def test_values_are_formatted_as_cratedb_formats_them() -> None:
     columns = columns_of(
         ("😀", TEXT), ("d", DOUBLE), ("n", NUMERIC), ("i", INTERVAL), ("o", OBJECT), ("b", DataType("bit", length=2)),
         ("r", DataType("real")), ("v", array_of(DOUBLE)),
@@ -164,7 +166,7 @@ def test_values_print_as_the_real_server_prints_them() -> None:
     talk(client, fakes)
 
 
-def test_a_big_bulk_is_read_beside_the_event_loop_and_as_a_small_one() -> None:
+def test_a_large_bulk_is_parsed_off_the_event_loop_with_the_same_result() -> None:
     fakes = Fakes()
     rows = [[number, f"text {number}"] for number in range(5_000)]
     rows[17] = [None, None]
@@ -216,7 +218,7 @@ def test_bodies_come_in_any_encoding(headers: str, body: bytes) -> None:
     assert talk(lambda port: Wire(port).ask(body, headers=headers)) == (200, ONE_REPLY)
 
 
-def test_a_compressed_body_counts_by_what_comes_out_of_it() -> None:
+def test_the_size_limit_applies_to_the_decompressed_body() -> None:
     bomb = gzip.compress(b" " * (101 * 1024 * 1024))
 
     def client(port: int) -> None:
@@ -243,7 +245,7 @@ def test_requests_are_kept_alive_pipelined_and_answered_in_order() -> None:
     talk(client)
 
 
-def test_bodies_are_chunked_and_expected() -> None:
+def test_chunked_bodies_and_expect_continue_are_supported() -> None:
     def client(port: int) -> None:
         wire = Wire(port)
         wire.socket.sendall(
@@ -267,7 +269,7 @@ def test_bodies_are_chunked_and_expected() -> None:
         (b"POST /_sql HTTP/1.1\r\nHost: x\r\nExpect: foo\r\n\r\n", 417),
     ],
 )
-def test_what_is_no_request_is_refused_and_closed(data: bytes, status: int) -> None:
+def test_a_malformed_request_is_rejected_and_its_connection_closed(data: bytes, status: int) -> None:
     def client(port: int) -> None:
         other = Wire(port)
         wire = Wire(port)
@@ -344,7 +346,7 @@ def test_one_session_lasts_as_long_as_its_connection() -> None:
     talk(client)
 
 
-def test_big_results_are_streamed_and_say_the_state_version() -> None:
+def test_large_results_are_streamed_and_carry_the_state_version() -> None:
     fakes = Fakes()
     fakes.know("big", columns_of(("a", BIGINT), ("b", TEXT)), run=big_result(200_000, 8192))
 
@@ -368,7 +370,7 @@ def test_big_results_are_streamed_and_say_the_state_version() -> None:
     talk(client, fakes)
 
 
-def test_an_error_in_a_streamed_reply_breaks_the_connection_off() -> None:
+def test_an_error_in_a_streamed_reply_aborts_the_connection() -> None:
     fakes = Fakes()
     good = big_result(100_000, 8192)
 
@@ -399,7 +401,7 @@ def test_an_error_in_a_streamed_reply_breaks_the_connection_off() -> None:
     talk(client, fakes)
 
 
-def test_a_client_that_hangs_up_takes_its_statement_with_it() -> None:
+def test_a_disconnect_cancels_the_running_statement() -> None:
     fakes = Fakes()
     know_blocking(fakes)
 

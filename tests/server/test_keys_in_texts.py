@@ -1,4 +1,6 @@
-"""A key that is written in the text is exchanged only where compiling the other text would give just that."""
+"""Tests that a key literal is substituted into a cached plan only if compiling the new text would give
+the same plan.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +72,7 @@ def found_after(learned: str, text: str) -> CompiledStatement | None:
     return reads.find(text, VIEW_KEY)
 
 
-def test_the_key_of_a_read_is_exchanged() -> None:
+def test_the_key_of_a_lookup_is_substituted() -> None:
     for learned, text in (
         ("SELECT id, a FROM big WHERE id = 7", "SELECT id, a FROM big WHERE id = 8000000000"),
         (
@@ -106,7 +108,7 @@ def test_anything_else_is_compiled() -> None:
         assert found_after(learned, text) is None, text
 
 
-def test_what_holds_for_one_view_of_a_session_does_not_for_another() -> None:
+def test_a_cached_plan_is_not_shared_between_session_views() -> None:
     reads = KeysInTexts()
     reads.learn(SEVEN, compiled(SEVEN), VIEW_KEY, STATE)
     assert reads.find("SELECT a FROM big WHERE id = 8", ("crate", "other")) is None
@@ -121,7 +123,7 @@ def test_a_table_with_the_name_of_a_view_is_compiled() -> None:
     assert reads.find("SELECT a FROM big WHERE id = 8", VIEW_KEY) is None
 
 
-def test_the_number_of_forms_is_bounded() -> None:
+def test_the_number_of_templates_is_bounded() -> None:
     reads = KeysInTexts(entries_max=2)
     for name in ("x", "y", "z"):
         text = f"SELECT a AS {name} FROM big WHERE id = 7"
@@ -130,7 +132,7 @@ def test_the_number_of_forms_is_bounded() -> None:
     assert reads.find("SELECT a AS z FROM big WHERE id = 8", VIEW_KEY) is not None
 
 
-def test_no_text_takes_long() -> None:
+def test_matching_a_pathological_text_is_fast() -> None:
     reads = KeysInTexts()
     reads.learn(SEVEN, compiled(SEVEN), VIEW_KEY, STATE)
     started = time.process_time()
@@ -166,7 +168,7 @@ TEXTS = st.tuples(
 
 @given(form=TEXTS, learned=KEYS, asked=KEYS)
 @settings(max_examples=300, deadline=None)
-def test_an_exchanged_key_is_what_compiling_gives(form: tuple[str, str, str, str], learned: str, asked: str) -> None:
+def test_a_substituted_plan_equals_the_compiled_plan(form: tuple[str, str, str, str], learned: str, asked: str) -> None:
     columns, table, condition, rest = form
     reads = KeysInTexts()
     try:

@@ -1,4 +1,6 @@
-"""Real logins on real ports: every rule × protocol × TLS × user × proof, compared cell by cell with a small model of the rules."""
+"""Tests real logins on real ports for every combination of rule, protocol, TLS, user and credential, against a small
+model of the rules.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,7 @@ from tests.server.test_tokens import KEYS, Issuer, issuer
 __all__ = ["issuer"]  # the fixture
 
 PASSWORD = "correct horse"
-#: After each rule: only the first that matches counts.
+#: This rule follows each tested rule, to check that only the first match counts.
 NEXT = Rule(user="ann", protocol="pg", method="trust")
 RULES = [
     Rule(user=user, protocol=protocol, ssl=ssl, method=method)
@@ -46,7 +48,7 @@ RULES = [
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """``proof`` is ann's, whoever the client says to be."""
+    """One login attempt. ``proof`` is always ann's credential, whichever user the client claims to be."""
 
     protocol: str
     is_encrypted: bool
@@ -54,7 +56,7 @@ class Login:
     proof: str
 
 
-#: crate has no password and no certificate, eve does not exist: they can only try with what is ann's.
+#: crate has no password or certificate and eve does not exist, so they can only try ann's credentials.
 PROOFS = {
     "ann": ("nothing", "password", "certificate", "token"),
     "crate": ("nothing", "certificate"),
@@ -69,7 +71,7 @@ LOGINS = [
 
 
 def expected(rules: Sequence[Rule], login: Login) -> str | None:
-    """Who is let in, in the words of the documentation."""
+    """Return the user that the documentation says is logged in, or None."""
     for rule in rules:
         if (
             rule.user in ("", login.user)
@@ -84,7 +86,7 @@ def expected(rules: Sequence[Rule], login: Login) -> str | None:
 
 
 class Clients:
-    """libpq, and Python's client of HTTP."""
+    """Logs in with libpq and with Python's HTTP client."""
 
     def __init__(self, ports: dict[str, int], pki: Path, token: str) -> None:
         self._ports = ports
@@ -95,7 +97,7 @@ class Clients:
         self._certified.load_cert_chain(pki / "ann.pem", pki / "ann.key")
 
     def log_in(self, login: Login) -> str | None:
-        """The session's user; None: refused."""
+        """Return the session's user, or None if the login is rejected."""
         return self._by_postgres(login) if login.protocol == "pg" else self._by_http(login)
 
     def _by_postgres(self, login: Login) -> str | None:
@@ -144,7 +146,7 @@ class Clients:
 
 def test_every_login_ends_as_the_rules_say(pki: Path, issuer: Issuer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LOGIN_DELAY_FIRST_S", 0.0)
-    monkeypatch.setattr(limits, "PASSWORD_ITERATIONS", 1)  # the client pays for each
+    monkeypatch.setattr(limits, "PASSWORD_ITERATIONS", 1)  # the client pays for each iteration
     roles = {
         "ann": Role(
             name="ann",

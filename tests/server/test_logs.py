@@ -1,4 +1,4 @@
-"""What is logged: one line per event, whatever clients call themselves, and not more refused logins than somebody reads."""
+"""Tests that client input cannot forge log lines, and that refused logins are rate-limited."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cratepy.server.logs import NodeLogFormatter
 from cratepy.server.refused_logins import RefusedLogins
 
 
-def test_a_name_cannot_make_lines_of_its_own() -> None:
+def test_a_user_name_cannot_forge_log_lines() -> None:
     record = logging.makeLogRecord(
         {"name": "cratepy.node", "msg": "user [%s] żółw …", "args": ("a\n[2026] fake\x1b[1m\u2028\ud800",)}
     )

@@ -1,4 +1,6 @@
-"""What a node does about its transport port before it starts: refuse, protect, or keep it to this machine."""
+"""Tests how a starting node treats its transport port: it refuses to start, protects the port, or keeps
+it on loopback.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ def test_on_loopback_nothing_is_needed() -> None:
     assert _transport_host(config, None) == "127.0.0.1"
 
 
-def test_a_cluster_beyond_this_machine_needs_a_secret_certificates_or_the_word() -> None:
+def test_a_cluster_beyond_loopback_needs_a_secret_certificates_or_an_explicit_opt_out() -> None:
     there = ["network.host=10.1.2.3", "discovery.seed_hosts=10.1.2.4"]
     with pytest.raises(StartError, match=r"\[cluster\.secret\].*\[ssl\.transport\.mode\].*\[transport\.insecure\]"):
         _transport_security(load_config(there))
@@ -28,7 +30,7 @@ def test_a_cluster_beyond_this_machine_needs_a_secret_certificates_or_the_word()
         assert _transport_host(config, None) == "10.1.2.3"
 
 
-def test_a_node_that_is_alone_listens_for_nodes_on_this_machine_only() -> None:
+def test_a_standalone_node_keeps_its_transport_port_on_loopback() -> None:
     config = load_config(["network.host=0.0.0.0"])
     assert _transport_security(config) is None
     assert _transport_host(config, None) == "127.0.0.1"

@@ -1,4 +1,6 @@
-"""The node tools on real data directories: what they change, what they refuse, and that they ask."""
+"""Tests the node tools on real data directories: what they change, what they refuse, and that they ask for
+confirmation.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ def _options(path: Path, **changes: Any) -> ClusterOptions:
 
 
 def _run(path: Path, *, settings: dict[str, Any] | None = None, **changes: Any) -> dict[str, Any]:
-    """Run a node until it has a master, with a table and settings; what show-state would say then."""
+    """Run a node until it has a master, a table and the given settings. Return what show-state reports afterwards."""
 
     async def go() -> None:
         service = ClusterService(_options(path, **changes), clock=SystemClock())
@@ -84,11 +86,11 @@ def test_unsafe_bootstrap_makes_a_lone_survivor_master_with_its_tables(
     assert after["cluster_uuid"] != before["cluster_uuid"]
     assert after["committed_voting_configuration"] == [before["node_id"]]
     assert after["current_term"] == before["current_term"] + 1
-    # It starts although it is told of other nodes, which are gone.
+    # It starts although its seed hosts name other nodes, which are gone.
     assert list(_run(tmp_path, seed_hosts=("127.0.0.1:1",))["tables"]) == ["doc.t"]
 
 
-def test_a_detached_node_elects_nobody(tmp_path: Path) -> None:
+def test_a_detached_node_elects_no_master(tmp_path: Path) -> None:
     before = _run(tmp_path)
     assert _tool(tmp_path, "detach-cluster", "--yes") == 0
     after = _shown(tmp_path)
@@ -118,7 +120,7 @@ def test_a_running_node_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture
         held.close()
 
 
-def test_where_there_is_no_node_there_is_nothing_to_do(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_tool_fails_on_a_directory_without_a_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert _tool(tmp_path / "nowhere", "unsafe-bootstrap", "--yes") == 1
     assert "there is no node in" in capsys.readouterr().err
     assert not (tmp_path / "nowhere").exists()
@@ -146,7 +148,7 @@ def test_data_of_a_newer_version_is_refused_until_overridden(tmp_path: Path) -> 
     assert _run(tmp_path)["version"] == __version__
 
 
-def test_a_node_that_shall_hold_no_data_is_cleaned(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repurpose_deletes_the_shards_of_a_former_data_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     _run(tmp_path)
     copy = tmp_path / "nodes" / "0" / "indices" / "uuid" / "0" / "alloc"
     copy.mkdir(parents=True)
@@ -180,7 +182,7 @@ def test_a_recovery_file_names_the_voters_once(tmp_path: Path) -> None:
     assert file.with_name("peers.info").exists()
 
 
-def test_a_recovery_that_was_cut_off_is_done_once(tmp_path: Path) -> None:
+def test_an_interrupted_recovery_is_idempotent(tmp_path: Path) -> None:
     before = _run(tmp_path)
     directory = NodeDirectory(tmp_path / "nodes" / "0", new_node_id="", version="1")
     uuids = []
@@ -212,7 +214,7 @@ def test_a_recovery_that_was_cut_off_is_done_once(tmp_path: Path) -> None:
         ([7], "is not a list like"),
     ],
 )
-def test_a_recovery_file_that_is_wrong_changes_nothing(tmp_path: Path, entries: list[Any], words: str) -> None:
+def test_an_invalid_recovery_file_changes_nothing(tmp_path: Path, entries: list[Any], words: str) -> None:
     before = _run(tmp_path)
     text = json.dumps(entries).replace("ME", before["node_id"])
     file = tmp_path / "nodes" / "0" / "peers.json"

@@ -1,4 +1,6 @@
-"""Sockets, psycopg, asyncpg and psql against the listener; behind it a compiler and an execution that are fakes."""
+"""Tests the PostgreSQL listener with raw sockets, psycopg, asyncpg and psql, on top of a fake compiler and execution
+service.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ def talk(client: Callable[[int], Any], fakes: Fakes | None = None, **options: An
 
 
 class Wire:
-    """A raw client: messages as (kind, payload)."""
+    """A raw protocol client that reads messages as (kind, payload)."""
 
     def __init__(self, port: int, *, startup: bytes | None = STARTUP) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=10)
@@ -71,7 +73,9 @@ class Wire:
                 return found
 
     def query(self, text: str) -> str:
-        """The kinds of the replies, with the tags, the SQLSTATEs and the status."""
+        """Run a simple query and return a summary of the replies: their kinds, with command tags, SQLSTATEs and the
+        status.
+        """
         self.send(frame(b"Q", text.encode() + b"\0"))
         return self.kinds()
 
@@ -145,7 +149,7 @@ def startup(version: int, *words: str) -> bytes:
         (b"GET / HTTP/1.1\r\n\r\n", "08P01"),
     ],
 )
-def test_a_start_up_that_cannot_be_is_told_and_closed(data: bytes, state: str) -> None:
+def test_an_invalid_startup_gets_a_fatal_error_and_is_closed(data: bytes, state: str) -> None:
     def client(port: int) -> None:
         wire = Wire(port, startup=None)
         wire.send(data)
@@ -156,7 +160,7 @@ def test_a_start_up_that_cannot_be_is_told_and_closed(data: bytes, state: str) -
     talk(client)
 
 
-def test_before_the_node_has_joined_clients_are_told_to_wait() -> None:
+def test_clients_are_rejected_until_the_node_has_joined() -> None:
     fakes = Fakes()
     fakes.cluster.is_joined = False
 
@@ -172,7 +176,7 @@ def test_too_many_connections_are_refused(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(limits, "CONNECTIONS_KEPT", 1)
 
     def client(port: int) -> None:
-        first, second = Wire(port), Wire(port)  # one more than there may be: this machine is let in
+        first, second = Wire(port), Wire(port)  # one over the limit, which is allowed for local clients
         with pytest.raises(psycopg.OperationalError, match="too many clients"):
             psycopg.connect(f"host=127.0.0.1 port={port} user=crate")
         assert second.query("select 1 as a") == "T D C(SELECT 1) ZI"
@@ -244,7 +248,7 @@ def test_extended_queries_describe_bind_and_execute() -> None:
     talk(client)
 
 
-def test_errors_skip_to_sync_and_later_work_goes_on() -> None:
+def test_errors_skip_to_sync_and_later_messages_are_handled() -> None:
     def client(port: int) -> None:
         wire = Wire(port)
         good = parse("select 1 as a", "") + plain_bind("") + EXECUTE
@@ -328,7 +332,7 @@ def test_a_named_statement_or_portal_is_not_replaced() -> None:
 
 @pytest.mark.parametrize("minor", [0, 2, 9_999])
 def test_a_newer_minor_protocol_version_is_negotiated_down(minor: int) -> None:
-    """PostgreSQL 18's libpq may ask for 3.2, and its tests for 3.9999; the answer names the whole version."""
+    """PostgreSQL 18's libpq may ask for 3.2, and its tests for 3.9999. The reply carries the full version number."""
 
     def client(port: int) -> None:
         body = struct.pack(">i", (3 << 16) + minor) + b"user\0crate\0\0"
@@ -340,7 +344,7 @@ def test_a_newer_minor_protocol_version_is_negotiated_down(minor: int) -> None:
     talk(client)
 
 
-def test_what_follows_a_failed_batch_is_skipped_whatever_it_is() -> None:
+def test_any_message_after_a_failed_batch_is_skipped() -> None:
     fakes = Fakes()
     fakes.bulk_error_at = {1: DUPLICATE}
 
@@ -389,8 +393,11 @@ def test_an_item_that_fails_is_reported_in_its_place() -> None:
     talk(client, fakes)
 
 
-def test_a_key_that_finds_nothing_is_no_error_among_many_either() -> None:
-    """HTTP's bulk requests tell such an item as an error, as CrateDB does; a single UPDATE or DELETE of it changes 0 rows."""
+def test_a_missing_key_is_not_an_error_in_a_batch() -> None:
+    """HTTP bulk requests report such an item as an error, like CrateDB.
+
+    A single UPDATE or DELETE of it changes 0 rows.
+    """
     fakes = Fakes()
     fakes.bulk_error_at = {1: DocumentMissing("[1]: document missing")}
 
@@ -418,7 +425,7 @@ def test_a_value_that_does_not_decode_stops_its_batch_there() -> None:
 
 @pytest.mark.parametrize("bad_at", [5, 700, 1_399])
 def test_a_value_that_does_not_decode_far_into_a_batch_stops_it_there(bad_at: int) -> None:
-    """Items are read as they come; that one of them does not is told when the batch is run."""
+    """Items are decoded as they arrive, but a decoding error is reported only when the batch runs."""
     fakes = Fakes()
 
     def client(port: int) -> None:
@@ -435,8 +442,8 @@ def test_a_value_that_does_not_decode_far_into_a_batch_stops_it_there(bad_at: in
     assert [row[0] for row in fakes.bulks[0]] == list(range(1_400))
 
 
-def test_values_that_are_read_one_by_one_are_left_to_a_worker_and_are_the_same() -> None:
-    """NULL among numbers, and numbers written as text."""
+def test_values_without_a_vectorized_decoder_are_decoded_by_a_worker_with_the_same_result() -> None:
+    """Covers NULLs among numbers, and numbers in text format."""
     fakes = Fakes()
     count = 1_500
 
@@ -493,7 +500,7 @@ def test_a_cancel_request_stops_the_statement() -> None:
     talk(client, fakes)
 
 
-def test_a_client_that_hangs_up_takes_its_statement_with_it() -> None:
+def test_a_disconnect_cancels_the_running_statement() -> None:
     fakes = Fakes()
     know_blocking(fakes)
 
@@ -511,7 +518,7 @@ def test_a_client_that_hangs_up_takes_its_statement_with_it() -> None:
     talk(client, fakes)
 
 
-def test_a_client_that_does_not_read_holds_up_itself_only() -> None:
+def test_a_client_that_does_not_read_blocks_only_itself() -> None:
     fakes = Fakes()
     fakes.know("big", columns_of(("a", BIGINT), ("b", TEXT)), run=big_result(300_000, 8192))
 
@@ -525,7 +532,7 @@ def test_a_client_that_does_not_read_holds_up_itself_only() -> None:
     talk(client, fakes)
 
 
-def test_a_changed_result_type_is_told_in_postgresqls_words() -> None:
+def test_a_changed_result_type_gives_the_postgresql_error() -> None:
     fakes = Fakes()
 
     def client(port: int) -> None:
@@ -642,8 +649,8 @@ def test_psql_prints_results_and_errors() -> None:
 
 
 @pytest.mark.parametrize("describes", [False, True])
-def test_a_read_by_key_in_one_packet_is_answered_as_message_by_message(*, describes: bool) -> None:
-    """Bind … Sync at once takes the short way; with a Flush in between it cannot."""
+def test_a_read_by_key_gets_the_same_reply_on_the_fast_path_and_the_general_path(*, describes: bool) -> None:
+    """Bind … Sync in one packet takes the fast path. A Flush in between forces the general path."""
 
     def client(port: int) -> None:
         wire = Wire(port)
@@ -674,8 +681,8 @@ def parsed(port: int, text: str = INSERT_ONE) -> Wire:
 
 
 @pytest.mark.parametrize("describes", [False, True])
-def test_an_insert_in_one_packet_is_answered_as_message_by_message(*, describes: bool) -> None:
-    """Bind … Sync at once takes the short way; with a Flush in between it cannot."""
+def test_an_insert_gets_the_same_reply_on_the_fast_path_and_the_general_path(*, describes: bool) -> None:
+    """Bind … Sync in one packet takes the fast path. A Flush in between forces the general path."""
 
     def client(port: int) -> None:
         middle = [frame(b"D", b"P\0")] if describes else []
@@ -698,11 +705,11 @@ def test_an_insert_in_one_packet_is_answered_as_message_by_message(*, describes:
     assert [context.parameters for context in fakes.contexts if context.text == INSERT_ONE] == [(1, "a")] * 2
 
 
-def test_the_reply_to_an_insert_waits_for_the_disk_and_what_follows_for_the_reply() -> None:
+def test_an_insert_reply_waits_for_durability_and_later_messages_wait_for_that_reply() -> None:
     def client(port: int) -> None:
         wire = parsed(port)
         item = [plain_bind(values=(b"1", b"a")), execute(), SYNC]
-        # In the packet of the insert, and in one that comes while it waits.
+        # Later messages arrive both in the insert's packet and in one that comes while it waits.
         wire.send(*item, *item, frame(b"Q", b"select 1 as a\0"))
         wire.send(*item)
         wire.socket.settimeout(0.2)
@@ -723,7 +730,7 @@ def test_the_reply_to_an_insert_waits_for_the_disk_and_what_follows_for_the_repl
     talk(client, fakes)
 
 
-def test_an_insert_whose_disk_fails_fails_the_transaction() -> None:
+def test_a_disk_failure_of_an_insert_aborts_the_transaction() -> None:
     def client(port: int) -> None:
         wire = parsed(port)
         assert wire.query("begin") == "C(BEGIN) ZT"
@@ -739,7 +746,7 @@ def test_an_insert_whose_disk_fails_fails_the_transaction() -> None:
     talk(client, fakes)
 
 
-def test_an_insert_of_a_client_that_went_away_is_stopped() -> None:
+def test_a_pending_insert_is_cancelled_when_its_client_disconnects() -> None:
     def client(port: int) -> None:
         wire = parsed(port)
         wire.send(plain_bind(values=(b"1", b"a")), execute(), SYNC)

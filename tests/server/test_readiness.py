@@ -1,4 +1,4 @@
-"""What each level of readiness asks for."""
+"""Tests the conditions of each readiness level."""
 
 from __future__ import annotations
 
@@ -48,5 +48,5 @@ def test_a_level_includes_those_before_it(facts: Facts, ready: int) -> None:
 
 def test_the_reason_names_the_shard_or_the_table() -> None:
     assert unready_reason(Facts(STARTING), "green") == "shard [doc.t][0] has no started primary"
-    two_nodes = Facts(with_nodes(STARTED, node("a"), node("b")))  # 0-1 replicas are 1 where there are two nodes
+    two_nodes = Facts(with_nodes(STARTED, node("a"), node("b")))  # with two nodes, 0-1 replicas means 1
     assert unready_reason(two_nodes, "green") == "table doc.t is missing 1 replicas"

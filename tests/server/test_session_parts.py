@@ -1,4 +1,4 @@
-"""Settings, splitting, the plan cache and cursors."""
+"""Tests session settings, statement splitting, the plan cache and cursors."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from tests.server.fakes import Fakes, big_result, columns_of
         ("select 'open; select 2", ["select 'open", "select 2"]),
     ],
 )
-def test_statements_are_split_at_semicolons_that_count(text: str, pieces: list[str]) -> None:
+def test_statements_are_split_only_at_top_level_semicolons(text: str, pieces: list[str]) -> None:
     found = split_statements(text)
     assert [piece for _, piece in found] == pieces
     assert all(text[offset:].startswith(piece) for offset, piece in found)
@@ -73,7 +73,7 @@ def test_blank_is_white_space_comments_and_semicolons() -> None:
         ("timezone", "UTC", "UTC"),
     ],
 )
-def test_what_is_set_is_shown(name: str, value: Any, shown: str) -> None:
+def test_show_returns_the_normalized_value_of_a_setting(name: str, value: Any, shown: str) -> None:
     settings = SessionSettings()
     assert settings.set(name, value) is None
     assert settings.show(name) == shown
@@ -92,7 +92,7 @@ def test_what_is_set_is_shown(name: str, value: Any, shown: str) -> None:
         ("server_encoding", "LATIN1"),
     ],
 )
-def test_what_cannot_be_set_is_refused(name: str, value: Any) -> None:
+def test_invalid_and_read_only_settings_are_rejected(name: str, value: Any) -> None:
     with pytest.raises(CrateError):
         SessionSettings().set(name, value)
 
@@ -124,8 +124,8 @@ def fetch(cursor: Cursor, direction: str, count: int | None = None) -> list[int]
 
 
 @pytest.mark.parametrize("is_streamed", [False, True])
-def test_a_scrollable_cursor_goes_everywhere(is_streamed: bool) -> None:
-    """PostgreSQL's positions, where CrateDB's FETCH PRIOR and LAST are wrong."""
+def test_a_scrollable_cursor_supports_every_direction(is_streamed: bool) -> None:
+    """Positions follow PostgreSQL. CrateDB's FETCH PRIOR and LAST are wrong here."""
     columns = columns_of(("a", BIGINT), ("b", TEXT))
     rows = [(i, "x") for i in range(10)]
     result = big_result(10, 3)(None) if is_streamed else Result(columns=columns, rows=list(rows))  # type: ignore[arg-type]
@@ -147,7 +147,7 @@ def test_a_scrollable_cursor_goes_everywhere(is_streamed: bool) -> None:
     assert fetch(cursor, "backward", None) == []
 
 
-def test_a_forward_cursor_forgets_what_it_passed_and_keeps_its_rows_after_a_refusal() -> None:
+def test_a_forward_only_cursor_drops_passed_rows_and_keeps_its_position_after_an_error() -> None:
     cursor = Cursor(big_result(10, 3)(None), job_id="j", is_scrollable=False, is_holdable=False)  # type: ignore[arg-type]
     assert fetch(cursor, "forward", 4) == [0, 1, 2, 3]
     with pytest.raises(CursorIsForwardOnly):
@@ -204,7 +204,7 @@ def test_plans_are_shared_until_state_path_or_settings_change() -> None:
     assert len(fakes.compiled) == 4
 
 
-def test_the_place_of_an_error_is_that_in_the_whole_text() -> None:
+def test_an_error_position_refers_to_the_whole_script() -> None:
     session = Session(Fakes().services(), user="crate", aborts_transactions=False)
 
     async def main() -> None:

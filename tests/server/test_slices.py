@@ -1,4 +1,4 @@
-"""Results are encoded in slices of bounded size; a row that is too big is refused."""
+"""Tests that results are encoded in slices of bounded size, and that an oversized row is rejected."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def _batch(rows: int, size: int) -> pa.RecordBatch:
     return pa.record_batch({"a": pa.array(["x" * size] * rows)})
 
 
-def test_slices_are_as_big_as_asked_for_and_have_a_row_at_least() -> None:
+def test_slices_have_the_requested_size_and_at_least_one_row() -> None:
     assert 90 <= rows_per_slice(_batch(1_000, 100), 10_000) <= 100
     assert rows_per_slice(_batch(10, 1_000), 10) == 1
     assert rows_per_slice(_batch(100_000, 1), 1 << 40) == limits.ENCODE_SLICE_ROWS

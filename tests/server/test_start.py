@@ -1,11 +1,12 @@
-"""What a node loads when it starts, and what it has loaded when it is ready."""
+"""Tests which modules a node imports at startup, and which it has imported by the time it is ready."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
 
-#: Loaded by those who use them: together a second of CPU and 100 MiB, of a start that is to take less than a second.
+#: Modules that are imported on first use. Together they cost a second of CPU and 100 MiB, and startup should take less
+#: than a second.
 HEAVY = {
     "asyncio": "streams of the engine",
     "cryptography": "cluster.secret",

@@ -1,4 +1,4 @@
-"""Tokens: an issuer on loopback, keys that change, and all that a token may have wrong."""
+"""Tests token authentication with an issuer on loopback, key rotation, and every kind of invalid token."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEYS = {name: rsa.generate_private_key(public_exponent=65537, key_size=2048) for
 
 
 class Issuer:
-    """A web server with public keys."""
+    """A web server that publishes public keys."""
 
     def __init__(self) -> None:
         self.shown = ["a"]
@@ -81,7 +81,7 @@ def _check(authenticator: Authenticator, token: str) -> tuple[str, float]:
     return trio.run(lambda: authenticator.check_token(token, "127.0.0.1", is_encrypted=False))
 
 
-def test_a_token_is_as_good_as_its_signature(issuer: Issuer) -> None:
+def test_a_signed_token_is_accepted_and_keys_are_cached_and_rotated(issuer: Issuer) -> None:
     clock = FakeClock()
     authenticator = _authenticator(issuer, clock)
     assert _check(authenticator, _token(issuer)) == ("ann", 100)
@@ -111,33 +111,33 @@ def test_a_token_is_as_good_as_its_signature(issuer: Issuer) -> None:
         ({"nbf": 1_800_000_000}, "not valid now"),
     ],
 )
-def test_what_may_be_wrong_with_a_token(issuer: Issuer, changed: dict[str, Any], error: str) -> None:
+def test_an_invalid_token_is_rejected(issuer: Issuer, changed: dict[str, Any], error: str) -> None:
     with pytest.raises(Unauthorized, match=error):
         _check(_authenticator(issuer, FakeClock()), _token(issuer, **changed))
 
 
 @pytest.mark.parametrize("token", ["", "a.b.c", "x" * (limits.TOKEN_CHARS_MAX + 1), "eyJhbGciOiJub25lIn0.W10."])
-def test_what_is_no_token(issuer: Issuer, token: str) -> None:
+def test_a_malformed_token_is_rejected_without_contacting_the_issuer(issuer: Issuer, token: str) -> None:
     with pytest.raises(Unauthorized):
         _check(_authenticator(issuer, FakeClock()), token)
     assert issuer.asked == 0
 
 
-def test_the_rule_decides_whether_a_token_will_do(issuer: Issuer) -> None:
+def test_a_token_is_rejected_if_the_rule_requires_a_password(issuer: Issuer) -> None:
     with pytest.raises(Unauthorized, match="has to log in by password"):
         _check(_authenticator(issuer, FakeClock(), Rule(method="password")), _token(issuer))
 
 
-def test_a_time_may_be_any_number(issuer: Issuer) -> None:
+def test_a_huge_expiry_time_is_accepted(issuer: Issuer) -> None:
     assert _check(_authenticator(issuer, FakeClock()), _token(issuer, exp=10**400))[1] > 1e15
 
 
-def test_keys_that_encrypt_are_left_out(issuer: Issuer) -> None:
+def test_encryption_keys_are_ignored(issuer: Issuer) -> None:
     issuer.added = [{"kty": "RSA", "kid": "a", "alg": "RSA-OAEP", "n": "x", "e": "AQAB"}, {"kty": "EC"}, "no key"]
     assert _check(_authenticator(issuer, FakeClock()), _token(issuer))[0] == "ann"
 
 
-def test_an_issuer_without_keys_is_asked_once_in_a_while(
+def test_downloads_from_a_failing_issuer_are_rate_limited(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "ISSUER_BYTES_MAX", 10)
@@ -156,7 +156,7 @@ def test_an_issuer_without_keys_is_asked_once_in_a_while(
     trio.run(many_strangers)
     assert issuer.asked == 1
     assert [record.getMessage() for record in caplog.records] == [
-        f"the keys of the issuer of tokens {issuer.address} cannot be read: the reply has more than 10 bytes"
+        f"the keys of token issuer {issuer.address} cannot be read: the reply has more than 10 bytes"
     ]
     clock.advance(limits.ISSUER_PAUSE_S)
     monkeypatch.setattr(limits, "ISSUER_BYTES_MAX", 10_000)
@@ -181,7 +181,7 @@ def test_an_unknown_key_during_an_outage_leaves_the_known_keys(issuer: Issuer, m
 
 
 @pytest.mark.parametrize("reply", [b"no http", b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{", b""])
-def test_an_issuer_that_breaks_off(reply: bytes) -> None:
+def test_a_broken_response_from_the_issuer_rejects_the_token(reply: bytes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def answer() -> None:

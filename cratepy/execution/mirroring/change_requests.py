@@ -1,4 +1,4 @@
-"""Asks the primary of a shard, on whichever node, for a page of its changes, and answers such requests."""
+"""Fetches a page of a shard's changes from its primary, which may be on another node, and serves such requests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ CHANGES: Final = "shard/changes"
 
 
 class ReadChanges(msgspec.Struct, frozen=True, tag_field="$", tag="changes", kw_only=True):
-    """See :meth:`cratepy.storage.change_feed.ChangeFeed.read`."""
+    """A request for the next page of a shard's changes. :meth:`cratepy.storage.change_feed.ChangeFeed.read` explains
+    the fields.
+    """
 
     table_uuid: str
     shard: int
@@ -34,18 +36,21 @@ class ReadChanges(msgspec.Struct, frozen=True, tag_field="$", tag="changes", kw_
 
 
 class ShardChanges(msgspec.Struct, frozen=True, kw_only=True):
-    """A page of changes, its rows as an Arrow stream. Without a cursor: the one that was given is good no more."""
+    """A page of changes, with its rows encoded as an Arrow stream.
+
+    ``cursor`` is None if the requested cursor has expired because the shard's history was trimmed.
+    """
 
     cursor: ChangeCursor | None
     deleted: list[str] = []
     rows: bytes | None = None
     is_last: bool = False
-    #: Of the shard's definition at the moment up to which the last page has everything.
+    #: The resize in the source shard's definition, as of the moment up to which the last page is complete.
     resize: Resize | None = None
 
 
 class ChangeRequests:
-    """See the module."""
+    """The client and the request handler of the ``shard/changes`` transport action."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
         self._cluster = cluster
@@ -57,7 +62,7 @@ class ChangeRequests:
         self._cluster.transport.register(CHANGES, ReadChanges, self._on_read)
 
     async def read(self, request: ReadChanges) -> ShardChanges:
-        """One attempt. Raises CrateError."""
+        """Fetch one page of changes from the shard's primary, without retrying. Raises CrateError."""
         node_id = self._primary(request).node_id
         assert node_id is not None
         if node_id == self._cluster.node_id:
@@ -91,6 +96,7 @@ class ChangeRequests:
 
 
 def _page(copy: Shard, request: ReadChanges) -> ShardChanges:
+    """Read one page from the shard's change feed and encode it. The page has no cursor if the history was trimmed."""
     try:
         page = copy.changes.read(request.cursor, request.wanted)
     except HistoryTrimmed:

@@ -1,4 +1,6 @@
-"""Runs a :class:`ShardMirror` for each primary of a mirror on this node, and tells the master their checkpoints together."""
+"""Runs a :class:`ShardMirror` for each local primary of a mirror table, and reports their checkpoints to the master in
+batches.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,7 @@ logger = logging.getLogger(__name__)
 
 
 class LocalMirrors:
-    """See the module."""
+    """Starts and stops this node's shard mirrors to match the cluster state."""
 
     def __init__(
         self,
@@ -43,7 +45,7 @@ class LocalMirrors:
         self._cluster = cluster
         self._store = store
         self._running: dict[Shard, ShardMirror] = {}
-        #: By subscription, so that a publisher that hangs holds up nobody else.
+        #: Limits the pages in flight per subscription, so that a hanging publisher does not block other mirrors.
         self._pages: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
         self._has_news = trio.Event()
         self._services = MirrorServices(
@@ -55,7 +57,7 @@ class LocalMirrors:
         )
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Keep the running mirrors in line with the cluster state and report their checkpoints, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report)
             while True:
@@ -64,6 +66,7 @@ class LocalMirrors:
                 await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
 
     def _wanted(self, state: ClusterState) -> dict[Shard, tuple[MirrorSource, ShardRouting]]:
+        """Return the local primaries that should be mirroring a source, each with its source and routing."""
         wanted = {}
         for uuid, table in state.tables.items():
             source = table.definition.mirror_of
@@ -76,11 +79,12 @@ class LocalMirrors:
         return wanted
 
     async def _follow(self, state: ClusterState, nursery: trio.Nursery) -> None:
+        """Stop the mirrors that are no longer wanted or whose source or term changed, and start the missing ones."""
         wanted = self._wanted(state)
         terms = {copy: (source, routing.primary_term) for copy, (source, routing) in wanted.items()}
         for copy, mirror in list(self._running.items()):
             if terms.get(copy) != (mirror.source, mirror.primary_term):
-                # Its last write has to be over before another one looks at what the shard has.
+                # Its last write must finish before a new mirror inspects the shard.
                 await self._running.pop(copy).stop()
         for copy, (source, routing) in wanted.items():
             if copy not in self._running:
@@ -99,6 +103,7 @@ class LocalMirrors:
                 self._running[copy].expect(resize.step)
 
     async def _report(self) -> None:
+        """Send changed checkpoints to the master, periodically or when a mirror asks for it, until cancelled."""
         while True:
             with trio.move_on_after(limits.MIRROR_CHECKPOINT_S):
                 await self._has_news.wait()
@@ -114,6 +119,10 @@ class LocalMirrors:
                 try:
                     await self._cluster.submit(ReportMirrors(reports))
                 except CrateError as error:
-                    logger.info("the master has not heard how far %d shards have come: %s", len(reports), error.message)
+                    logger.info(
+                        "could not report the checkpoints of %d mirrored shards to the master, will retry: %s",
+                        len(reports),
+                        error.message,
+                    )
                     await trio.sleep(limits.SHARD_RETRY_S)
                     self._has_news.set()

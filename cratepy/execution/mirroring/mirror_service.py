@@ -1,11 +1,11 @@
-"""Resizes and logical replication of one node, wired together: the front door of this package.
+"""Wires together the services of one node for resizes and logical replication. This is the package's entry point.
 
 ::
 
-    source shard ─ storage.change_feed ─► change_requests ───────────────────────────────────► shard_mirror
-                                                └─► publisher ═ PostgreSQL's protocol ═► publisher_client ─┘
+      source shard ─ change_feed ─► change_requests ────────────────────────────────────────► shard_mirror
+                                      └─► publisher ═ PostgreSQL protocol ═► publisher_client ─┘
 
-    resizing, subscriber (on the master) ─► cluster state ─► local_mirrors (every node) starts and stops shard mirrors
+      resizing, subscriber (master) ─► cluster state ─► local_mirrors (every node) starts, stops shard mirrors
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class MirrorService:
-    """See the module."""
+    """Owns a node's resizer, publisher, subscriber and shard mirrors."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class MirrorService:
         self.subscriber = Subscriber(cluster=cluster, clock=clock, outside=outside)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Register the request handler and run the background tasks until cancelled."""
         self._changes.register()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._mirrors.run)
@@ -57,6 +57,7 @@ class MirrorService:
             nursery.start_soon(self.subscriber.run)
 
     async def _fetch(self, source: MirrorSource, request: ReadChanges) -> ShardChanges:
+        """Fetch a page of changes from the publisher of a subscription or, for a resize, from this cluster."""
         if source.subscription:
             return await self.subscriber.changes(source.subscription, request)
         return await self._changes.read(request)

@@ -1,8 +1,10 @@
-"""Answers subscribers. They are clients like any other, with a user and its privileges, and have one statement::
+"""Serves the requests of logical replication subscribers.
 
-    READ PUBLICATION $1     $1: JSON of ListTables or ReadChanges; one row: base64 of the msgpack of PublishedTables or ShardChanges
+A subscriber is an ordinary client, with a user and that user's privileges. It sends a single statement, ``READ
+PUBLICATION $1``. The parameter is a ``ListTables`` or ``ReadChanges`` request as JSON. The result is one row that holds
+``PublishedTables`` or ``ShardChanges`` as base64-encoded msgpack.
 
-Nothing is kept here for a subscriber, so one that is gone costs the publisher nothing.
+The publisher keeps no state per subscriber, so a subscriber that has gone away costs nothing.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
 
 class ListTables(msgspec.Struct, frozen=True, tag_field="$", tag="tables", kw_only=True):
     publications: tuple[str, ...]
-    #: The version of the list that the subscriber has: the answer is nil while it is the newest.
+    #: The version of the table list that the subscriber has. The reply is nil if that version is still current.
     known_version: int = -1
 
 
@@ -36,18 +38,20 @@ _decode_request: Final = msgspec.json.Decoder(ListTables | ReadChanges).decode
 
 
 class Publisher:
-    """See the module."""
+    """Executes ``READ PUBLICATION`` statements."""
 
     def __init__(self, *, cluster: ClusterService, changes: ChangeRequests) -> None:
         self._cluster = cluster
         self._changes = changes
 
     async def answer(self, text: str, user: str) -> str:
-        """Raises CrateError."""
+        """Execute a subscriber's JSON request as ``user`` and return the encoded reply. Raises CrateError."""
         try:
             request = _decode_request(text)
         except msgspec.MsgspecError as error:
-            raise BadRequest(f"READ PUBLICATION is for subscribers, and this is no request of one: {error}") from error
+            raise BadRequest(
+                f"READ PUBLICATION is used by subscribers, and its argument is not a valid subscriber request: {error}"
+            ) from error
         await self._cluster.require_master()
         state = self._cluster.state
         if isinstance(request, ListTables):
@@ -61,6 +65,7 @@ def _encoded(answer: PublishedTables | ShardChanges | None) -> str:
 
 
 def _table_list(state: ClusterState, request: ListTables, user: str) -> PublishedTables | None:
+    """Return the published tables that ``user`` may read, or None if the subscriber's list is current."""
     if request.known_version == state.version:
         return None
     publications = [one for name, one in state.publications.items() if name in request.publications]
@@ -87,6 +92,7 @@ def _table_list(state: ClusterState, request: ListTables, user: str) -> Publishe
 
 
 def _check_readable(state: ClusterState, request: ReadChanges, user: str) -> None:
+    """Raise a CrateError unless the requested shard exists, is published and may be read by ``user``."""
     refusal = RelationUnknown(f"The table is not published, or user '{user}' has no DQL privilege on it")
     entry = state.tables.get(request.table_uuid)
     if entry is None:

@@ -1,4 +1,4 @@
-"""The connections of a subscription to its publisher: asyncpg, on an asyncio loop beside trio."""
+"""Connects a subscription to its publisher. Uses asyncpg, on an asyncio event loop in a separate thread."""
 
 from __future__ import annotations
 
@@ -24,13 +24,16 @@ _decode_changes: Final = msgspec.msgpack.Decoder(ShardChanges).decode
 
 
 class PublisherClient:
-    """As many connections as requests were made at once. Requests raise PublisherUnreachable and SubscriptionRefused."""
+    """A pool of connections to one publisher, which grows to the number of concurrent requests.
+
+    Requests raise PublisherUnreachable or SubscriptionRefused.
+    """
 
     def __init__(self, address: PublisherAddress, loop: LoopThread, resolve: Callable[[str], list[str]]) -> None:
         self._resolve = resolve
         self._address = address
         self._loop = loop
-        # These belong to the loop's thread.
+        # Only the asyncio loop's thread may access these.
         self._idle: list[Any] = []
         self._first_host = 0
         self._is_closed = False
@@ -57,7 +60,7 @@ class PublisherClient:
             return await self._loop.run(ask())
         except MissingPrivilege:
             raise
-        except Exception as error:  # Whatever answers there may answer anything.
+        except Exception as error:  # The remote server may send anything.
             if isinstance(error, asyncpg.PostgresError) and not isinstance(error, asyncpg.PostgresConnectionError):
                 raise SubscriptionRefused(f"{self._address} answers: {error}") from error
             raise PublisherUnreachable(
@@ -66,10 +69,11 @@ class PublisherClient:
             ) from error
 
     async def _read(self, request: str) -> str:
+        """Run ``READ PUBLICATION`` on a pooled connection and return the reply. A failed connection is discarded."""
         connection = self._idle.pop() if self._idle else await self._connect()
         is_usable = False
         try:
-            # Not asyncpg's own timeout: that waits for the server to confirm the cancellation.
+            # Avoid asyncpg's own timeout, which waits for the server to confirm the cancellation.
             async with asyncio.timeout(limits.PUBLISHER_REQUEST_S):
                 answer: str = await connection.fetchval("READ PUBLICATION $1", request)
             is_usable = not self._is_closed
@@ -79,9 +83,10 @@ class PublisherClient:
                 self._idle.append(connection)
             else:
                 connection.terminate()
-                self._first_host += 1  # It may be a node that is cut off from the others.
+                self._first_host += 1  # Try another host next: this one may be cut off from its cluster.
 
     async def _connect(self) -> Any:
+        """Connect to the first of the publisher's hosts that accepts the connection."""
         address, first = self._address, self._first_host
         for attempt in range(len(address.hosts)):
             host, port = address.hosts[(first + attempt) % len(address.hosts)]

@@ -1,4 +1,8 @@
-"""Drives resizes: the statement that begins one and waits for it, and the master's steps (:mod:`cratepy.cluster.resizes`)."""
+"""Drives resizes, which change the number of shards of a table or partition.
+
+The statement starts a resize and waits for it. The master advances it through the steps of
+:mod:`cratepy.cluster.resizes`.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +32,17 @@ logger = logging.getLogger(__name__)
 
 
 class Resizer:
-    """See the module."""
+    """Executes resize statements and, on the master, advances the running resizes."""
 
     def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
         self._cluster = cluster
         self._clock = clock
 
     async def execute(self, plan: ResizePlan) -> Result:
-        """Raises CrateError. The resize goes on if the statement is cancelled."""
+        """Start a resize and wait until it ends or the statement's timeout passes. Raises CrateError.
+
+        The resize continues if the statement is cancelled.
+        """
         warnings = () if plan.settings is None else (await run_command(plan.settings, self._cluster)).warnings
         await self._cluster.submit(
             BeginResize(
@@ -67,7 +74,7 @@ class Resizer:
         return Result(rowcount=0, warnings=warnings)
 
     async def run(self) -> None:
-        """Take the next step of each resize while this node is the master; until cancelled."""
+        """Advance each running resize while this node is the master, until cancelled."""
         since: dict[Resize, float] = {}
         while True:
             state, now = self._cluster.state, self._clock.monotonic()
@@ -80,12 +87,20 @@ class Resizer:
                 await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
 
     async def _advance(self, state: ClusterState, source: TableDefinition, resize: Resize, *, waited_s: float) -> None:
+        """Submit the next step of a resize if one is due: abort after a failure, unseal after a timeout, or seal the
+        source.
+        """
         failure, missing = failure_of(state, resize), waits_for(state, source)
         is_late = waited_s >= limits.RESIZE_SEAL_S
         if failure:
-            logger.warning("%s does not get %d shards: %s", source.name, resize.shards, failure)
+            logger.warning("resizing %s to %d shards failed: %s", source.name, resize.shards, failure)
         elif resize.is_sealed and is_late:
-            logger.warning("%s is written again, and gets its %d shards later: %s", source.name, resize.shards, missing)
+            logger.warning(
+                "%s accepts writes again, and its switch to %d shards is postponed: %s",
+                source.name,
+                resize.shards,
+                missing,
+            )
         elif not resize.is_sealed and not missing and (resize.step == 0 or is_late):
             logger.info("the rows of %s are copied: switching to its %d new shards", source.name, resize.shards)
         else:
@@ -93,4 +108,4 @@ class Resizer:
         try:
             await self._cluster.submit(AdvanceResize(mirror_uuid=resize.mirror_uuid, step=resize.step, failure=failure))
         except CrateError as error:
-            logger.info("the next step of resizing %s is tried again: %s", source.name, error.message)
+            logger.info("could not advance the resize of %s, will retry: %s", source.name, error.message)

@@ -1,8 +1,10 @@
-"""Keeps one shard of a mirror up to date: its primary pulls pages of changes and writes them as its own.
+"""Keeps one shard of a mirror table up to date. Its primary pulls pages of changes from the source and applies them as
+ordinary writes.
 
-So they reach the replicas as any write does, and a former primary is fenced as any is. A new one goes on from the checkpoint in the
-cluster state. If there is none, or the source cannot go on from it, all rows are copied again over those that are there; rows that
-this did not touch are gone at the source, and are deleted. Readers see a whole table meanwhile.
+The changes therefore reach the replicas like any write, and a former primary is fenced in the usual way. A new primary
+resumes from the checkpoint in the cluster state. If there is no checkpoint, or the source cannot resume from it, all
+rows are copied again over the existing ones. Rows that this pass did not overwrite no longer exist at the source and
+are deleted. Readers see a complete table throughout.
 """
 
 from __future__ import annotations
@@ -38,19 +40,19 @@ replace = msgspec.structs.replace
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MirrorServices:
-    """What the mirrors of a node share."""
+    """The dependencies that all shard mirrors of a node share."""
 
-    #: Raises CrateError.
+    #: Fetches a page of changes from the source. Raises CrateError.
     fetch: Callable[[MirrorSource, ReadChanges], Awaitable[ShardChanges]]
     writer: PrimaryWriter
     show_everywhere: Callable[[Shard], Awaitable[bool]]
-    #: The master should hear of a checkpoint at once.
+    #: Requests that changed checkpoints be reported to the master immediately.
     report: Callable[[], None]
     poll_s: Callable[[], float]
 
 
 class ShardMirror:
-    """See the module."""
+    """The task that copies the changes of the overlapping source shards into one local primary."""
 
     def __init__(
         self,
@@ -62,7 +64,10 @@ class ShardMirror:
         pages: trio.CapacityLimiter,
         services: MirrorServices,
     ) -> None:
-        """``pages`` is held while one is in memory."""
+        """Create a mirror that resumes from ``checkpoint`` if possible.
+
+        A slot of ``pages`` is held while a page is in memory.
+        """
         self.copy = copy
         self.source = source
         self.primary_term = primary_term
@@ -82,28 +87,35 @@ class ShardMirror:
         ]
         if checkpoint is None or not self._can_resume(checkpoint):
             checkpoint = self._beginning()
-        #: All that it tells of is on the disks of the complete copies.
+        #: The progress so far. Everything that it covers is durable on all in-sync copies.
         self.checkpoint = checkpoint
-        #: The step of the resize, as far as this node knows.
+        #: The latest step of the resize that this node knows of.
         self._step = 0
 
     def _can_resume(self, checkpoint: MirrorCheckpoint) -> bool:
-        """Not if a cursor is missing: rows of that shard may have been written since, and nobody would hear of their deletes."""
+        """Return True if the checkpoint has a cursor for every source shard and its writes are in this copy's history.
+
+        If a cursor is missing, rows of that source shard may have been written since, and their deletes would be
+        missed.
+        """
         has_cursors = checkpoint.source_uuid == self.source.uuid and len(checkpoint.cursors) == len(self._source_shards)
         return has_cursors and self.copy.changes.has(checkpoint.written)
 
     def _beginning(self) -> MirrorCheckpoint:
+        """Return a checkpoint that copies everything from the start and treats all existing rows as stale."""
         end = self.copy.changes.end
         return MirrorCheckpoint(source_uuid=self.source.uuid, written=end, stale_until=end.seq_no)
 
     def expect(self, step: int) -> None:
-        """The resize is in this step: clients may be waiting for the mirror to catch up with it."""
+        """Record the resize's current step and wake the mirror if it changed, because clients may be waiting for it to
+        catch up.
+        """
         if step != self._step:
             self._step = step
             self._woken.set()
 
     async def run(self) -> None:
-        """Until it is stopped."""
+        """Pull and apply changes until :meth:`stop` is called. Failures are retried with exponential backoff."""
         retry_s = limits.MIRROR_RETRY_FIRST_S
         with self._scope:
             while True:
@@ -122,11 +134,12 @@ class ShardMirror:
         self._has_stopped.set()
 
     async def stop(self) -> None:
-        """Return when it writes no more."""
+        """Cancel the mirror and wait until it has stopped writing."""
         self._scope.cancel()
         await self._has_stopped.wait()
 
     def _note_problem(self, error: Exception, *, is_lasting: bool) -> None:
+        """Log the error and record it in the checkpoint, if it is persistent or caused by a full disk."""
         is_flooded = self.copy.definition.settings.get("blocks.read_only_allow_delete") is True
         lacks_space = isinstance(error, DiskFull) or is_flooded
         if (is_lasting or lacks_space) and str(error) != self.checkpoint.problem:
@@ -135,7 +148,7 @@ class ShardMirror:
             self._services.report()
 
     async def _pull(self) -> bool:
-        """A page from each shard of the source; whether there are more."""
+        """Apply one page from each source shard. Return True if more pages are waiting."""
         steps = []
         for shard in self._source_shards:
             async with self._pages:
@@ -148,26 +161,30 @@ class ShardMirror:
         await self._delete_stale_rows()
         step = min(step for step in steps if step is not None)
         if step > self.checkpoint.caught_up:
-            # Searches that come here next must see no less than those of the source.
+            # Queries that switch to this shard must see at least what queries on the source saw.
             await trio.to_thread.run_sync(self.copy.refresh)
             if not await self._services.show_everywhere(self.copy):
-                raise StaleRouting(f"{self.copy} leads no more")
+                raise StaleRouting(f"{self.copy} is no longer the primary")
             self.checkpoint = replace(self.checkpoint, caught_up=step)
             self._services.report()
         return False
 
     async def _pull_page(self, shard: int) -> int | None:
-        """The step in which this was the last page of that shard; None if it was not."""
+        """Fetch and apply one page of a source shard. Return None if more pages follow.
+
+        After the last page, return the resize step that the source was in: 0 for a subscription, and -1 if the source
+        does not know of this resize.
+        """
         cursor = self.checkpoint.cursors.get(shard)
         request = ReadChanges(table_uuid=self.source.uuid, shard=shard, cursor=cursor, wanted=self._range)
         page = await self._services.fetch(self.source, request)
         if page.cursor is None:
-            logger.warning("%s has missed changes of its source, and copies all rows again", self.copy)
+            logger.warning("%s missed changes of its source and will copy all rows again", self.copy)
             self.checkpoint = self._beginning()
             self._services.report()
             return None
         if cursor is None:
-            # If the page is written and then fails, deletes of its rows must still be heard of.
+            # Save a cursor first: if the page is written and then fails, later deletes of its rows must still arrive.
             cursors = {**self.checkpoint.cursors, shard: replace(page.cursor, rows=-1)}
             self.checkpoint = replace(self.checkpoint, cursors=cursors)
         if page.deleted:
@@ -184,7 +201,11 @@ class ShardMirror:
         return page.resize.step if page.resize is not None and page.resize.mirror_uuid == self.copy.table_uuid else -1
 
     def _rows(self, encoded: bytes) -> WriteBatch:
-        """Raises StaleRouting if the source has other columns: one of the two has not heard of a change yet."""
+        """Decode and validate the rows of a page, and return them as a write batch.
+
+        Raises StaleRouting if the source has different columns, which means that one side has not applied a schema
+        change yet.
+        """
         try:
             page = decode_rows(encoded)
             page.validate(full=True)
@@ -195,7 +216,8 @@ class ShardMirror:
         if (ids.type, versions.type) != (pa.string(), pa.int64()) or ids.null_count or versions.null_count or not ids:
             raise BadRequest("the source has sent rows without ids or versions")
         types = {f"c{column.oid}": stored_type(column.type) for column in self.copy.definition.columns}
-        # A segment that is written before a key is widened here would cut the fractions of its sub-column for good.
+        # A segment written before an object key is widened to double here would truncate that sub-column's fractions
+        # permanently.
         lacks_doubles = doubles and not doubles <= _double_leaves(self.copy.definition)
         if lacks_doubles or any(types.get(field.name) != field.type for field in rows.schema):
             raise StaleRouting(f"the source has other columns than {self.copy.definition.name}")
@@ -213,11 +235,13 @@ class ShardMirror:
         )
 
     async def _write(self, batch: WriteBatch) -> None:
+        """Write a batch, wait until it is durable, and advance the checkpoint's write position."""
         result = await self._services.writer.write(self.copy, batch)
         await self._services.writer.wait_durable([(self.copy, result.position)])
         self.checkpoint = replace(self.checkpoint, written=self.copy.changes.end)
 
     async def _delete_stale_rows(self) -> None:
+        """Delete the rows that a full copy did not overwrite, because the source no longer has them."""
         until = self.checkpoint.stale_until
         if until >= 0:
             while ids := await trio.to_thread.run_sync(lambda: self.copy.changes.oldest_ids(until=until)):
@@ -226,5 +250,6 @@ class ShardMirror:
 
 
 def _double_leaves(definition: TableDefinition) -> set[str]:
+    """Return the physical names of the table's sub-columns that hold doubles."""
     leaves = (leaf for column in definition.columns for leaf in subcolumns_of(column))
     return {leaf.source for leaf in leaves if innermost(leaf.type) == DOUBLE}

@@ -1,4 +1,6 @@
-"""The subscriber's side of logical replication: CREATE SUBSCRIPTION, and on the master the watch over the publishers' tables."""
+"""Implements the subscriber's side of logical replication: executes CREATE SUBSCRIPTION and, on the master, polls each
+publisher's list of tables.
+"""
 
 from __future__ import annotations
 
@@ -31,18 +33,21 @@ logger = logging.getLogger(__name__)
 
 
 class Subscriber:
-    """See the module."""
+    """Manages this node's connections to publishers and keeps the subscribed tables in line with the publications."""
 
     def __init__(self, *, cluster: ClusterService, clock: Clock, outside: Outside) -> None:
         self._outside = outside
         self._cluster = cluster
         self._clock = clock
         self._loop: LoopThread | None = None
-        #: By the id of their subscription.
+        #: Keyed by subscription id.
         self._clients: dict[str, PublisherClient] = {}
 
     async def subscribe(self, plan: SubscribePlan, connection: str, user: str) -> Result:
-        """Returns when the tables are there; their rows follow. Raises CrateError."""
+        """Create a subscription and return once its tables exist.
+
+        Their rows are copied afterwards. Raises CrateError.
+        """
         subscription = Subscription(
             id=self._clock.new_id(),
             name=plan.name,
@@ -64,14 +69,14 @@ class Subscriber:
         return Result(rowcount=1)
 
     async def changes(self, name: str, request: ReadChanges) -> ShardChanges:
-        """A page from the publisher of this subscription. Raises CrateError."""
+        """Fetch a page of changes from the publisher of the named subscription. Raises CrateError."""
         subscription = self._cluster.state.subscriptions.get(name)
         if subscription is None:
             raise SubscriptionUnknown(f"Subscription '{name}' unknown")
         return await (await self._client(subscription)).changes(request)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Run a polling task for each enabled subscription and close the clients of the others, until cancelled."""
         watched: dict[str, trio.CancelScope] = {}
         async with trio.open_nursery() as nursery:
             while True:
@@ -87,6 +92,7 @@ class Subscriber:
                 await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
 
     async def _watch(self, subscription: Subscription, scope: trio.CancelScope) -> None:
+        """Periodically synchronize a subscription's tables with its publisher while this node is the master."""
         version = -1
         with scope:
             while True:
@@ -98,7 +104,10 @@ class Subscriber:
                 await trio.sleep(limits.PUBLISHER_WATCH_S)
 
     async def _sync(self, subscription: Subscription, version: int) -> int:
-        """The version of the publisher's list that is followed completely now; -1 if something has to be tried again."""
+        """Fetch the publisher's table list and apply it to the cluster state if it is newer than ``version``.
+
+        Return the version that is now fully applied, or -1 if something has to be retried.
+        """
         client = await self._client(subscription)
         published = await client.tables(ListTables(publications=subscription.publications, known_version=version))
         if published is None:
@@ -110,6 +119,7 @@ class Subscriber:
         return self._cluster.state.subscriptions.get(subscription.name, subscription).problem
 
     async def _note_problem(self, subscription: Subscription, problem: str) -> None:
+        """Log a subscription's problem and store it in the cluster state, unless it is already there."""
         if problem != self._problem(subscription):
             logger.warning("subscription [%s]: %s", subscription.name, problem)
             try:
@@ -117,14 +127,18 @@ class Subscriber:
                     SyncSubscription(name=subscription.name, id=subscription.id, problem=problem)
                 )
             except CrateError as error:
-                logger.info("the problem of subscription [%s] is noted later: %s", subscription.name, error.message)
+                logger.info(
+                    "could not record the problem of subscription [%s], will retry: %s",
+                    subscription.name,
+                    error.message,
+                )
 
     async def _client(self, subscription: Subscription) -> PublisherClient:
         known = self._clients.get(subscription.id)
         return known or self._clients.setdefault(subscription.id, await self._new_client(subscription))
 
     async def _new_client(self, subscription: Subscription) -> PublisherClient:
-        # Most nodes never need asyncpg, and loading it takes longer than the event loop has.
+        # Most nodes never need asyncpg, and importing it would block the event loop for too long.
         await trio.to_thread.run_sync(importlib.import_module, "cratepy.execution.mirroring.publisher_client")
         from cratepy.execution.engine.loop import LoopThread
         from cratepy.execution.mirroring.publisher_client import PublisherClient

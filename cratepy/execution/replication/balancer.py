@@ -1,7 +1,8 @@
-"""The master's hand in balance: begins the moves that :mod:`cratepy.cluster.balance` finds, a few at a time.
+"""Rebalances shards from the master. After a state change, it submits ``MoveCopies`` for a few of the relocations that
+:mod:`cratepy.cluster.balance` proposes.
 
-In: committed states, on the node that is master. Out: ``MoveCopies``. A move that does not succeed is tried again a bounded number of times, until the
-nodes of the cluster or the room on their disks change.
+A failed relocation is retried a limited number of times. The count restarts when the set of nodes or their disk
+watermark levels change.
 """
 
 from __future__ import annotations
@@ -28,18 +29,18 @@ logger = logging.getLogger(__name__)
 
 
 class Balancer:
-    """See the module."""
+    """The background task that starts shard relocations while this node is the master."""
 
     def __init__(self, *, cluster: ClusterService, workers: Workers) -> None:
         self._cluster = cluster
         self._workers = workers
-        #: How often each move was begun without success.
+        #: The number of unsuccessful attempts for each relocation (table uuid, shard, target node).
         self._begun: Counter[tuple[str, int, str]] = Counter()
         self._nodes: Mapping[str, NodeInfo] = {}
         self._full_disks: Mapping[str, str] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Look for relocations after each change of the cluster state, until cancelled."""
         state = self._cluster.state
         while True:
             await trio.sleep(limits.BALANCE_PAUSE_S)
@@ -59,18 +60,18 @@ class Balancer:
         for move in moves:
             self._begun[move.table_uuid, move.shard, move.node_id] += 1
             table, node = state.tables[move.table_uuid], state.nodes[move.node_id]
-            logger.info("shard [%s][%d] moves to node %s", table.definition.name, move.shard, node.name)
+            logger.info("relocating shard [%s][%d] to node %s", table.definition.name, move.shard, node.name)
         try:
             await self._cluster.submit(MoveCopies(tuple(moves)))
         except CrateError as error:
-            logger.warning("shards cannot be moved yet: %s", error.message)
+            logger.warning("could not start relocating shards: %s", error.message)
 
     def _is_hopeless(self, move: CopyMove) -> bool:
         return self._begun[move.table_uuid, move.shard, move.node_id] >= limits.ALLOCATION_RETRIES_MAX
 
 
 def _is_over(state: ClusterState, table_uuid: str, shard: int, node_id: str) -> bool:
-    """Whether the shard has arrived on the node, or is no more."""
+    """Return True if the shard has a started copy on the node, or its table was dropped."""
     table = state.tables.get(table_uuid)
     return table is None or any(
         copy.node_id == node_id and copy.state == "started" for copy in table.routing[shard].copies

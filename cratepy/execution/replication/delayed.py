@@ -1,8 +1,8 @@
-"""Replicas whose nodes left are waited for a while: most nodes come back, and then they lack little.
+"""Delays the reallocation of replicas whose node has left. Most nodes come back, and then have little to catch up on.
 
-In: committed states, on the node that is master. Out: ``AllocateDelayed`` for what has waited longer than the table's setting
-``unassigned.node_left.delayed_timeout``; then the copies are made elsewhere. A new master begins to count anew, and after a full
-restart only when the nodes are there that the ``gateway`` settings ask for.
+The master submits ``AllocateDelayed`` for replicas that have waited longer than the table's
+``unassigned.node_left.delayed_timeout``, and they are then allocated elsewhere. A new master restarts the timers. After
+a full cluster restart they start only when the nodes that the ``gateway`` settings require have joined.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: A table and a node that had a copy of one of its shards.
+#: A table's uuid and the id of a departed node that held a replica of one of its shards.
 _Missing = tuple[str, str]
 
 
 class DelayedCopies:
-    """See the module."""
+    """The background task on the master that reallocates replicas once their delay has expired."""
 
     def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
         self._cluster = cluster
         self._clock = clock
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Periodically reallocate the replicas whose delay has expired, until cancelled."""
         since: dict[_Missing, float] = {}
         known: object = None
         while True:
@@ -49,7 +49,8 @@ class DelayedCopies:
             if not self._cluster.is_master or not gateway.is_open(state.nodes.values(), now):
                 since, known = {}, None
                 if state.master_id not in (None, self._cluster.node_id):
-                    gateway.open()  # There is a master whom this one may follow: by then the cluster has been running.
+                    # Another node is master, so the cluster is already running when this node takes over.
+                    gateway.open()
                 continue
             if known is not state:
                 since, known = {missing: since.get(missing, now) for missing in _missing(state)}, state
@@ -60,14 +61,15 @@ class DelayedCopies:
         for table_uuid, node_id in due:
             by_node[node_id].append(table_uuid)
         for node_id, tables in by_node.items():
-            logger.info("node %s does not come back: its copies of %d tables are made elsewhere", node_id, len(tables))
+            logger.info("node %s has not come back: reallocating its replicas of %d tables", node_id, len(tables))
             try:
                 await self._cluster.submit(AllocateDelayed((node_id,), tuple(tables)))
             except CrateError as error:
-                logger.warning("copies cannot be made elsewhere yet: %s", error.message)
+                logger.warning("could not reallocate replicas, will retry: %s", error.message)
 
 
 def _missing(state: ClusterState) -> Iterator[_Missing]:
+    """Yield (table uuid, node id) for each replica that is unassigned because its node left and is still absent."""
     for uuid, table in state.tables.items():
         for routing in table.routing:
             for copy in routing.copies:

@@ -1,6 +1,6 @@
-"""Tells the master when this node's disk goes above or below a watermark.
+"""Reports to the master when this node's disk usage crosses a watermark.
 
-In: the size of the disk, looked at now and then, and the cluster's settings. Out: ``DiskFilled`` when the level is another one than the state says.
+It polls the disk and submits ``DiskFilled`` when the level differs from the one in the cluster state.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 
 class DiskReporter:
-    """See the module."""
+    """The background task that compares a data node's disk usage with the cluster's watermarks."""
 
     def __init__(self, *, cluster: ClusterService, workers: Workers, path: Path) -> None:
         self._cluster = cluster
@@ -33,7 +33,7 @@ class DiskReporter:
         self._path = path
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Poll the disk usage and report changes of the watermark level, until cancelled."""
         me = self._cluster.node_id
         while True:
             await trio.sleep(limits.DISK_WATCH_S)
@@ -43,9 +43,9 @@ class DiskReporter:
             try:
                 usage = await self._workers.files(shutil.disk_usage, self._path)
             except OSError as error:
-                logger.warning("cannot see how full the disk is: %s", error)
+                logger.warning("could not read the disk usage: %s", error)
                 continue
-            # What is kept for root is neither used nor free, as in df's percentage.
+            # Space reserved for root counts as neither used nor free, as in df's percentage.
             level = ["", *levels_reached(state, total=usage.used + usage.free, free=usage.free)][-1]
             if level != state.full_disks.get(me, ""):
                 await self._tell(level)
@@ -55,4 +55,4 @@ class DiskReporter:
         try:
             await self._cluster.submit(DiskFilled(self._cluster.node_id, level))
         except CrateError as error:
-            logger.info("the master was not told, and is told later: %s", error.message)
+            logger.info("could not report disk usage to the master, will retry: %s", error.message)

@@ -1,4 +1,4 @@
-"""Tells the master which copies this node has on disk of shards that have lost their primary.
+"""Reports to the master the copies on this node's disk of shards that have lost their primary.
 
 The cluster state forgets where a replica is when its node stays away, or when ``number_of_replicas = '0-1'`` asks for
 fewer copies. If the primary is lost afterwards, that replica may be the only data left. Once the master knows of it, it
@@ -27,14 +27,17 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: The level of messages from which a master knows ``CopiesFound``.
+#: The lowest protocol level at which a master understands ``CopiesFound``.
 _MESSAGES_NEEDED: Final = 4
 #: Table uuid, shard number and primary term. The disk is searched once for each.
 _LostPrimary = tuple[str, int, int]
 
 
 class FoundCopyReporter:
-    """Runs on every node, and reads the disk only when a shard has lost its primary."""
+    """The background task that reports such copies.
+
+    It runs on every node, and reads the disk only when a shard has lost its primary.
+    """
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers) -> None:
         self._cluster = cluster
@@ -58,7 +61,10 @@ class FoundCopyReporter:
             await trio.sleep(limits.FOUND_COPIES_WATCH_S)
 
     async def _report(self, state: ClusterState, lost: Mapping[_LostPrimary, ShardRouting]) -> bool:
-        """Return False if the report has to be tried again."""
+        """Report the local copies of the ``lost`` shards to the master.
+
+        Return False if the report has to be retried.
+        """
         if self._cluster.transport.messages(state.master_id or "") < _MESSAGES_NEEDED:
             return False
         try:
@@ -71,7 +77,10 @@ class FoundCopyReporter:
         return True
 
     def _find_copies(self, lost: Mapping[_LostPrimary, ShardRouting]) -> tuple[FoundCopy, ...]:
-        """Return the best copy here of each shard, unless the routing says that it is here. For a worker thread."""
+        """Return the best local copy of each lost shard, unless the routing already locates it.
+
+        Runs on a worker thread.
+        """
         on_disk: dict[tuple[str, int], list[str]] = {}
         for table_uuid, shard, name in sorted(self._store.copies_on_disk()):
             if not name.endswith(INCOMING_SUFFIX):

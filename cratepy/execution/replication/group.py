@@ -1,12 +1,12 @@
-"""The copies of one shard as its primary knows them: which count, how far each is, and so what is confirmed.
+"""Tracks the replicas of one shard on its primary, and computes the global checkpoint from their local checkpoints.
 
-In: the shard's routing, and what replicas say that they have. Out: the shard's :class:`~cratepy.storage.confirmation.Confirmation`.
-The rules that no acknowledged write is lost by:
+The inputs are the shard's routing and the replies of the replicas. The result goes to the shard's
+:class:`~cratepy.storage.confirmation.Confirmation`. Two rules ensure that no acknowledged write is lost:
 
-* Every copy that the cluster state calls complete (``in_sync``) counts, also one that does not answer or has no node. Only the master
-  can strike it off; until then nothing new is confirmed.
-* A copy begins to count before the master is told that it is complete, so there is no moment in which a write is acknowledged
-  that a complete copy lacks.
+- Every copy in the cluster state's ``in_sync`` set is tracked, even if it does not respond or has no node. Only the
+  master can remove it from the set, and until then the global checkpoint does not advance.
+- A copy is tracked before the master is asked to mark it in-sync, so a write is never acknowledged while an in-sync
+  copy lacks it.
 """
 
 from __future__ import annotations
@@ -18,50 +18,68 @@ from cratepy.storage.shard import Shard
 
 
 class CopyGroup:
-    """See the module. On the event loop."""
+    """A primary's view of its replicas: which are tracked, and the local checkpoint of each.
+
+    Use only on the event loop.
+    """
 
     def __init__(self, shard: Shard, primary_term: int, *, confirmed: int, on_wanted: Callable[[], None]) -> None:
-        """``confirmed``: up to here nobody has to be waited for, because it was acknowledged, or may have been."""
+        """Create the group and make the shard's writes wait for it.
+
+        ``confirmed`` is the initial global checkpoint. Operations up to it need no waiting, because they were or may
+        have been acknowledged.
+        """
         self.shard = shard
         self.primary_term = primary_term
         self.confirmation = Confirmation(on_wanted=on_wanted)
         self.confirmation.begin(confirmed)
-        #: The last operation on the disk of each copy that said so.
+        #: The local checkpoint that each replica reported: the last operation on its disk.
         self._reached: dict[str, int] = {}
-        #: Copies that the state calls complete.
+        #: The replicas that the cluster state lists as in-sync.
         self.in_sync: frozenset[str] = frozenset()
-        #: Copies that are complete, or will be in a moment, and are not yet called so.
+        #: Replicas that have caught up, or are about to, but that the cluster state does not list as in-sync yet.
         self._joining: set[str] = set()
         shard.replication.confirm_with(self.confirmation)
 
     def end(self, failure: BaseException) -> None:
-        """The primary is another copy, or there are no others any more."""
+        """Detach the group from the shard and end pending waits with ``failure``.
+
+        Called when the primary is demoted or has no replicas left.
+        """
         self.shard.replication.confirm_with(None)
         self.confirmation.end(failure)
 
     def update(self, in_sync: Collection[str], copies: Collection[str]) -> None:
-        """What the cluster state says: the complete copies, and those that have a node, beside the primary."""
+        """Apply the shard's routing.
+
+        ``in_sync`` are the in-sync replicas and ``copies`` those assigned to a node, both without the primary.
+        """
         self.in_sync = frozenset(in_sync)
         self._joining = (self._joining & {*copies}) - self.in_sync
         self._reached = {name: reached for name, reached in self._reached.items() if name in {*in_sync, *copies}}
         self._advance()
 
     def forget(self, allocation_id: str) -> None:
-        """The copy was struck off, or is gone: it counts again when the state says so, or :meth:`count` does."""
+        """Discard the progress of a replica that was marked stale or removed.
+
+        It is tracked again when the cluster state lists it as in-sync, or after :meth:`start_tracking`.
+        """
         self._joining.discard(allocation_id)
         self._reached.pop(allocation_id, None)
 
     def reach(self, allocation_id: str, seq_no: int) -> None:
-        """The copy has everything up to this operation on its disk."""
+        """Record that the replica has all operations up to ``seq_no`` on its disk, and advance the
+        global checkpoint.
+        """
         self._reached[allocation_id] = seq_no
         self._advance()
 
     def reached(self, allocation_id: str) -> int:
-        """The last operation that the copy said to have."""
+        """Return the local checkpoint that the replica last reported, or -1."""
         return self._reached.get(allocation_id, -1)
 
     def count(self, allocation_id: str) -> int:
-        """The copy counts from now on; once it has the operation returned it is complete, and the master may be told."""
+        """Make writes wait for this replica. Return the seq_no it must reach before the master may mark it in-sync."""
         if allocation_id not in self.in_sync:
             self._joining.add(allocation_id)
         last_seq_no = self.shard.last_seq_no
@@ -69,6 +87,7 @@ class CopyGroup:
         return last_seq_no
 
     def _advance(self) -> None:
+        """Recompute the global checkpoint, and release the in-memory history that every replica has received."""
         reached = min((self._reached.get(name, -1) for name in self.counted), default=EVERYTHING)
         self.confirmation.advance(reached)
         if self._reached:
@@ -76,15 +95,15 @@ class CopyGroup:
 
     @property
     def counted(self) -> frozenset[str]:
-        """The copies that count, beside the primary."""
+        """The allocation ids of the replicas that writes wait for."""
         return self.in_sync | self._joining
 
     @property
     def confirmed(self) -> int:
-        """The last operation that every complete copy has, this one included."""
+        """The global checkpoint: the last operation that is durable on every in-sync copy, including the primary."""
         return min(self.confirmation.seq_no, self.shard.durable_seq_no)
 
     def behind(self) -> list[str]:
-        """Copies that somebody waits for."""
+        """Return the tracked replicas that a pending write is still waiting for."""
         awaited = self.confirmation.awaited
         return [name for name in sorted(self.counted) if self._reached.get(name, -1) < awaited]

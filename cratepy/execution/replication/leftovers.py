@@ -1,7 +1,7 @@
-"""Files of copies that are not needed any more: of shards that moved away, and of copies that were made anew elsewhere.
+"""Deletes the directories of shard copies that were relocated or rebuilt on another node.
 
-In: the copies on this disk and the cluster state. Out: deleted directories. A copy is needed as long as the state names it, or another copy
-that the table asks for is not complete: the old one may be the last place where the rows are.
+A copy is kept while the cluster state names it, and while any copy of its shard is not started, because the old copy
+may be the only one that still has the rows.
 """
 
 from __future__ import annotations
@@ -24,22 +24,28 @@ logger = logging.getLogger(__name__)
 
 
 class Leftovers:
-    """See the module."""
+    """The background task that deletes the shard copies on this node's disk that are no longer needed."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: RunTable) -> None:
         self._cluster = cluster
         self._store = store
         self._workers = workers
         self._runs = runs
-        #: Copies (table uuid, shard, allocation id) that may have to go.
+        #: Copies (table uuid, shard, allocation id) that may have to be deleted.
         self._suspects: set[tuple[str, int, str]] = set()
 
     def add(self, table_uuid: str, shard: int, allocation_id: str) -> None:
-        """Delete the copy once it is not needed: it was closed, or may have been given up while it was made."""
+        """Schedule a copy for deletion once it is no longer needed.
+
+        It was closed, or its creation may have been abandoned.
+        """
         self._suspects.add((table_uuid, shard, allocation_id))
 
     async def run(self) -> None:
-        """Until cancelled. At the start every copy on the disk is looked at."""
+        """Periodically check the candidates for deletion, until cancelled.
+
+        At startup, every copy on the disk is a candidate.
+        """
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
         self._suspects.update(await self._workers.files(self._store.copies_on_disk))
         while True:
@@ -51,7 +57,8 @@ class Leftovers:
     async def _examine(self, suspect: tuple[str, int, str]) -> None:
         """Delete the copy if it is not needed, and stop watching it if it is deleted or in use."""
         state = self._cluster.state
-        # The copies of dropped tables go with them. The replicator adds an open copy again when it closes that copy.
+        # The copies of a dropped table are deleted with it. The replicator adds an open copy again when it closes that
+        # copy.
         if suspect[0] not in state.tables or (self._is_open(*suspect) and self._is_assigned_here(state, *suspect)):
             self._suspects.discard(suspect)
         elif not is_needed(state, *suspect):
@@ -67,6 +74,7 @@ class Leftovers:
         return copy is not None and copy.allocation_id == allocation_id
 
     async def _remove(self, table_uuid: str, shard: int, allocation_id: str) -> None:
+        """Delete a copy's files, after waiting a limited time for the queries that read it."""
         copy = self._store.copy(table_uuid, shard)
         if copy is not None and copy.allocation_id == allocation_id:
             with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
@@ -86,6 +94,6 @@ def _is_named(state: ClusterState, table_uuid: str, shard: int, allocation_id: s
 
 
 def is_needed(state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
-    """Whether the rows of the copy may be needed again."""
+    """Return True if the copy must be kept: the routing names it, or some copy of its shard is not started."""
     routing = state.tables[table_uuid].routing[shard]
     return _is_named(state, table_uuid, shard, allocation_id) or any(copy.state != "started" for copy in routing.copies)

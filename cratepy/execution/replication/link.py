@@ -1,11 +1,12 @@
-"""One replica of a primary on this node: brought up to the primary's last operation, then kept there.
+"""Recovers one replica from a local primary, and then keeps sending it the primary's new operations.
 
-In: the primary's log. Out: messages to the replica's node; news for the :class:`~cratepy.execution.replication.group.CopyGroup`.
-One message with operations is on its way at a time. What is written meanwhile goes with the next one, so a busy shard costs its
-replica as few syncs as itself.
+The link reads the primary's translog and passes the replica's progress to the
+:class:`~cratepy.execution.replication.group.ReplicationGroup`. Only one message with operations is in flight at a time.
+Whatever is written meanwhile goes into the next message, so a busy shard needs no more fsyncs on its replica than on
+the primary.
 
-A replica that was away gets the operations it missed. If the translogs do not go back so far, it gets the files of the last flush
-first; they and all operations since are held until it has caught up.
+A replica that was away receives the operations it missed. If the translogs do not reach back that far, it first
+receives the files of the last flush. Those files and all later operations are retained until it has caught up.
 """
 
 from __future__ import annotations
@@ -54,15 +55,17 @@ _LAST_OPERATION_PAUSES: Final = 50
 
 
 class _Interrupted(Exception):
-    """The replica has to be asked again what it has; or cannot take anything now."""
+    """The replica cannot accept anything right now, or recovery has to restart by asking what it has."""
 
 
 class _Failed(Exception):
-    """The replica's node cannot use the copy."""
+    """The replica's node reported that its copy is unusable."""
 
 
 class ReplicaLink:
-    """See the module. :meth:`run` is a task; the rest is for the event loop."""
+    """The primary's side of replication to one replica. :meth:`run` is its task, and the other methods are called on
+    the event loop.
+    """
 
     def __init__(
         self,
@@ -77,16 +80,19 @@ class ReplicaLink:
         on_complete: Callable[[ReplicaLink], None],
         on_failed: Callable[[ReplicaLink], None],
     ) -> None:
-        """The master should hear when the replica has everything (``on_complete``), or cannot take it (``on_failed``)."""
+        """Create a link. ``on_complete`` is called when the replica has caught up and ``on_failed`` when its copy
+        fails, so that the master can be informed.
+        """
         self.group = group
         self.allocation_id = allocation_id
         self.node_id = node_id
         self.attempt = attempt
         self.scope = trio.CancelScope()
-        #: Up to which operation searches of the replica see the same as those of the primary, and who waits for that.
+        #: The seq_no up to which operations are visible to queries on the replica, and an event that is set when it
+        #: advances.
         self.shown = -1
         self.has_shown = trio.Event()
-        #: Why the last attempt ended.
+        #: The reason why the last attempt ended.
         self.problem = "it was not reached yet"
         self._transport = transport
         self._workers = workers
@@ -95,27 +101,27 @@ class ReplicaLink:
         self._on_failed = on_failed
         self._has_caught_up = False
         self._wanted = trio.Event()
-        #: A message is on its way that no task waits for.
+        #: True while a message is in flight whose reply is handled by a callback instead of the task.
         self._is_sending = False
-        #: What such a message has ended with.
+        #: The error that such a message ended with.
         self._failure: Exception | None = None
-        #: Up to here the replica knows that operations are confirmed.
+        #: The last global checkpoint that the replica has received.
         self._told = -1
 
     def wake(self) -> None:
-        """There are operations, and somebody waits for them."""
+        """Wake the link's task because writes are waiting for replication, unless a message is already in flight."""
         if not self._is_sending:
             self._wanted.set()
 
     async def run(self) -> None:
-        """Until the scope is cancelled."""
+        """Replicate until ``scope`` is cancelled, and retry with exponential backoff after each error."""
         pause_s = limits.REPLICA_RETRY_FIRST_S
         with self.scope:
             while True:
                 try:
                     await self._follow()
                 except (Condition, CrateError, OSError, _Interrupted) as error:
-                    # Also StaleRouting: the copy here does not lead any more, and this link is about to be cancelled.
+                    # Includes StaleRouting: the local copy was demoted, and this link is about to be cancelled.
                     self._note(error)
                 except _Failed as error:
                     self._note(error)
@@ -126,14 +132,14 @@ class ReplicaLink:
                 pause_s = min(pause_s * 2, limits.REPLICA_RETRY_MAX_S)
 
     def _note(self, error: Exception) -> None:
-        """An attempt ended. The same problem again is not worth another line in the log."""
+        """Record why an attempt ended, and log the reason unless it is the same as last time."""
         problem = str(error)
         if problem != self.problem:
             logger.info("replica %s of %s: %s", self.allocation_id, self.group.shard, problem)
         self.problem = problem
 
     async def _follow(self) -> None:
-        """Ask how far the replica is, and send what it lacks, for ever. Raises what ends it."""
+        """Recover the replica and then stream new operations to it. Ends only by raising an exception."""
         self.shown = -1
         async with self._held() as manifest:
             reached = await self._begin(manifest)
@@ -147,19 +153,19 @@ class ReplicaLink:
                 elif complete_at is None:
                     complete_at = self.group.count(self.allocation_id)
                 elif (pauses := pauses + 1) <= _LAST_OPERATION_PAUSES:
-                    await trio.sleep(limits.REPLICA_RETRY_FIRST_S)  # The last operation is just being logged.
+                    await trio.sleep(limits.REPLICA_RETRY_FIRST_S)  # The last operation is still being logged.
                 else:
-                    raise _Interrupted(f"it lacks operations up to {complete_at} that the log does not have")
-            await self._send(None)  # It is searched from now on.
+                    raise _Interrupted(f"the replica lacks operations up to {complete_at} that are not in the translog")
+            await self._send(None)  # The replica serves queries from now on.
         self._has_caught_up = True
         self._on_complete(self)
         await self._keep_up(reader)
 
     async def _keep_up(self, reader: LogReader) -> None:
-        """Send each operation once it is logged and the replica has those before.
+        """Send each new operation as soon as it is logged and the replica has the previous ones.
 
-        While messages follow each other they are sent and answered without this task, which begins the first and tells the news after
-        the last.
+        Consecutive messages are sent from reply callbacks, without waking this task. The task sends the first message,
+        and a checkpoint update after the last.
         """
         self._told, self._is_sending, self._failure = -1, False, None
         while True:
@@ -171,7 +177,7 @@ class ReplicaLink:
                 if (frame is not None or self._shows_less) and not self._send_at_once(frame, reader):
                     self._told = await self._send(frame)
                     continue
-            # Usually the next operations bring the news along that these are confirmed.
+            # Usually the next operations carry the new global checkpoint, so no separate message is needed.
             has_news = self._is_sending or self._told < self.group.confirmed
             with trio.move_on_after(limits.REPLICA_NEWS_S if has_news else math.inf) as pause:
                 await self._wanted.wait()
@@ -180,11 +186,14 @@ class ReplicaLink:
 
     @property
     def _shows_less(self) -> bool:
-        """Whether searches of the replica see less than those of the primary."""
+        """True if queries on the replica see fewer operations than queries on the primary."""
         return self.shown < min(self.group.shard.shown_seq_no, self.group.confirmed)
 
     def _send_at_once(self, frame: Frame | None, reader: LogReader) -> bool:
-        """:meth:`_send` without a task; False: it has to wait."""
+        """Send operations without waiting, and let the reply's callback send the next ones.
+
+        Return False if the transport cannot take the message now.
+        """
         request = self._take(frame)
         reply = self._transport.begin(self.node_id, TAKE, request, reply_type=Reply)
         if reply is None:
@@ -203,10 +212,10 @@ class ReplicaLink:
                 if frame is not None or self._shows_less:
                     is_sending = self._send_at_once(frame, reader)
                     if not is_sending:
-                        raise _Interrupted("too much is on its way to its node")
+                        raise _Interrupted(f"the send queue to node [{self.node_id}] is full")
             except HistoryTrimmed:
-                self._wanted.set()  # The task reads it from the disk.
-            except Exception as failure:  # raised by the task
+                self._wanted.set()  # The task will read the operations from disk.
+            except Exception as failure:  # the task raises it
                 self._failure = failure
                 self._wanted.set()
             self._is_sending = is_sending
@@ -215,6 +224,7 @@ class ReplicaLink:
         return True
 
     async def _next(self, reader: LogReader) -> Frame | None:
+        """Return the next batch of operations from memory or else from disk, or None if there are no new ones."""
         try:
             return reader.read_now(limits.REPLICA_FRAME_BYTES)
         except HistoryTrimmed:
@@ -222,10 +232,13 @@ class ReplicaLink:
         try:
             return await self._workers.files(reader.read, limits.REPLICA_FRAME_BYTES)
         except HistoryTrimmed as error:
-            raise _Interrupted(f"it is too far behind: {error}") from error
+            raise _Interrupted(f"the replica is too far behind: {error}") from error
 
     async def _send(self, frame: Frame | None) -> int:
-        """Returns up to which operation the replica knows that all are confirmed."""
+        """Send operations (or only a checkpoint update, for None) and wait for the reply.
+
+        Return the global checkpoint that was sent.
+        """
         request = self._take(frame)
         return self._took(request, await self._ask(TAKE, request))
 
@@ -234,6 +247,7 @@ class ReplicaLink:
         return Take(self._replica(), confirmed, frame, min(self.group.shard.shown_seq_no, confirmed))
 
     def _took(self, request: Take, reply: Reply) -> int:
+        """Record the progress that a reply acknowledges. Return the global checkpoint that the request carried."""
         self.group.reach(self.allocation_id, reply.last_seq_no)
         if reply.is_searched:
             self.group.shard.note_search()
@@ -255,10 +269,13 @@ class ReplicaLink:
             shard.table_uuid, shard.shard, self.allocation_id, self.group.primary_term, shard.definition.version
         )
 
-    # --- catching up -------------------------------------------------------------------------------------------------
+    # --- recovery ---
 
     @asynccontextmanager
     async def _held(self) -> AsyncIterator[Manifest]:
+        """Retain the files of the last flush and all later operations during the ``with`` block, and yield their
+        manifest.
+        """
         shard = self.group.shard
         manifest = await self._workers.files(shard.replication.hold)
         try:
@@ -268,7 +285,10 @@ class ReplicaLink:
                 await self._workers.files(shard.replication.release)
 
     async def _begin(self, manifest: Manifest) -> int:
-        """What the replica has of this history, after it got files if it has too little."""
+        """Start recovery and return the replica's local checkpoint.
+
+        Send it files first if the translogs cannot bring it up to date.
+        """
         reply = await self._ask(FOLLOW, self._question())
         if reply.status == "done" and reply.last_seq_no >= manifest.max_seq_no:
             return self._reached(reply)
@@ -278,7 +298,7 @@ class ReplicaLink:
             await self._send_files(manifest)
         reply = await self._ask(FOLLOW, self._question())
         if reply.status != "done":
-            raise _Interrupted(f"it does not take the files: {reply.reason}")
+            raise _Interrupted(f"the replica did not accept the files: {reply.reason}")
         return self._reached(reply)
 
     def _question(self) -> Follow:
@@ -290,7 +310,10 @@ class ReplicaLink:
         return reply.last_seq_no
 
     async def _has_history(self, after: int) -> bool:
-        """Whether the translogs have the operation behind this one, which there is."""
+        """Return True if the translogs still contain the operation that follows ``after``.
+
+        That operation must have been written.
+        """
         reader = self.group.shard.replication.log_reader(after=after)
         try:
             return await self._workers.files(reader.read, 1) is not None
@@ -298,6 +321,7 @@ class ReplicaLink:
             return False
 
     async def _send_files(self, manifest: Manifest) -> None:
+        """Send the manifest's files that the replica lacks, several at a time, and then ask it to install them."""
         shard, replica = self.group.shard, self._replica()
         reply = await self._ask(FILES, Files(replica, manifest))
         sizes = {name: entry.size for name, entry in files_of(manifest)}
@@ -310,7 +334,7 @@ class ReplicaLink:
             try:
                 for name in waiting:
                     await self._send_file(replica, name, sizes[name])
-            except Exception as error:  # raised below as it is: the nursery would wrap it
+            except Exception as error:  # re-raised below, because the nursery would wrap it in a group
                 failures.append(error)
                 siblings.cancel()
 
@@ -334,7 +358,10 @@ class ReplicaLink:
 
 
 def _checked(reply: Reply) -> Reply:
-    """Raises _Failed, _Interrupted."""
+    """Return the reply if its status is ``done`` or ``files``.
+
+    Raise _Failed for ``failed`` and _Interrupted otherwise.
+    """
     if reply.status == "failed":
         raise _Failed(reply.reason)
     if reply.status not in ("done", "files"):

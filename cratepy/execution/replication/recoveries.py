@@ -1,6 +1,5 @@
-"""Copies that are filled with files: how many a node sends at a time, and how fast.
-
-In: the cluster's settings. Out: turns and pauses for who sends. One per node.
+"""Limits the number and the combined byte rate of the file-based recoveries that a node sends, according to the cluster
+settings.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ _CONCURRENT: Final = "cluster.routing.allocation.node_concurrent_recoveries"
 
 
 class Recoveries:
-    """See the module."""
+    """The concurrency limit and rate limit for outgoing file-based recoveries. Each node has one."""
 
     def __init__(self, cluster: ClusterService) -> None:
         self._cluster = cluster
@@ -31,13 +30,13 @@ class Recoveries:
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
-        """For as long as a copy is sent."""
+        """Wait for a free recovery slot, and hold it for the duration of the ``with`` block."""
         setting = self._cluster.state.setting(_CONCURRENT)
         self._turns.total_tokens = limits.RECOVERIES_MAX if setting is None else max(int(setting), 1)
         async with self._turns:
             yield
 
     async def pace(self, size: int) -> None:
-        """Before so many bytes are sent: all copies together have one rate."""
+        """Wait until ``size`` more bytes may be sent. All recoveries of the node share one rate limit."""
         setting = self._cluster.state.setting(_BYTES_PER_S)
         await self._throttle.pace(size, rate=limits.RECOVERY_BYTES_PER_S if setting is None else int(setting))

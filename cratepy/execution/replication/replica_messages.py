@@ -1,20 +1,20 @@
-"""What the primary of a shard says to its replicas.
+"""Defines the messages that a primary sends to its replicas.
 
-===================  =======================================================================
-``replica/follow``   this is my history: how much of it do you have?
-``replica/take``     the next operations, and up to which all complete copies have them
-``replica/files``    you are too far behind: these files make my last flush; which do you lack?
-``replica/part``     a piece of one of them
-``replica/open``     that was all of them
-===================  =======================================================================
+  ===================  ==========================================================================
+  ``replica/follow``   starts recovery: sends the primary term history, asks what the replica has
+  ``replica/take``     carries the next operations and the global checkpoint
+  ``replica/files``    lists the files of the last flush, asks which of them the replica lacks
+  ``replica/part``     carries a chunk of one of those files
+  ``replica/open``     announces that all files have been sent
+  ===================  ==========================================================================
 
-Each is answered with a :class:`Reply`, whose ``status`` tells the primary what to do next::
+Each is answered with a :class:`Reply`, whose ``status`` determines the primary's next step::
 
-    done     ``last_seq_no`` is on the replica's disk, and everything before it
-    lost     the copy is not open, or misses operations before these: begin with ``replica/follow``
-    files    it has something else than the primary, or too little: it needs files
-    stale    the sender is not the primary, as far as this node knows
-    failed   the copy cannot be written, for the ``reason`` given
+      done     all operations up to ``last_seq_no`` are on the replica's disk
+      lost     the copy is not open, or lacks earlier operations: restart with ``replica/follow``
+      files    the copy has diverged or is too far behind: it needs a file-based recovery
+      stale    according to the replica's node, the sender is not the primary
+      failed   the copy cannot be written, for the given ``reason``
 """
 
 from __future__ import annotations
@@ -35,7 +35,9 @@ OPEN: Final = "replica/open"
 
 
 class Replica(msgspec.Struct, frozen=True, array_like=True):
-    """A copy, the term of the primary that speaks to it, and the version of the table that its newest rows were made for."""
+    """Identifies the target copy of a message, the sender's primary term, and the table version that the newest rows
+    require.
+    """
 
     table_uuid: str
     shard: int
@@ -45,13 +47,20 @@ class Replica(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Follow(msgspec.Struct, frozen=True, array_like=True):
+    """Starts recovery: carries the primary term history and the global checkpoint, and asks for the replica's local
+    checkpoint.
+    """
+
     replica: Replica
     lineage: Lineage
     confirmed: int
 
 
 class Take(msgspec.Struct, frozen=True, array_like=True):
-    """``frame`` None: only the news of what is confirmed, and up to where searches of the primary see it (``shown``)."""
+    """A batch of operations for a replica, with the global checkpoint and the seq_no that is visible on the primary.
+
+    If ``frame`` is None, the message is only a checkpoint update.
+    """
 
     replica: Replica
     confirmed: int
@@ -60,12 +69,14 @@ class Take(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Files(msgspec.Struct, frozen=True, array_like=True):
+    """Starts a file-based recovery: lists the files of the primary's last flush."""
+
     replica: Replica
     manifest: Manifest
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
-    """Bytes of a file, in order; the last piece makes it as long as the manifest says."""
+    """A chunk of a file. Chunks are sent in order, until the file has the size given in the manifest."""
 
     replica: Replica
     name: str
@@ -73,11 +84,17 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Open(msgspec.Struct, frozen=True, array_like=True):
+    """Ends a file-based recovery: all files have been sent."""
+
     replica: Replica
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
-    """See the module. ``wanted``: names of files; ``is_searched``: somebody reads the replica, so it has to be shown what is new."""
+    """A replica's reply to any message. The module's docstring explains ``status``.
+
+    ``wanted`` lists the files that the replica lacks. ``is_searched`` is True if queries are reading the replica, so
+    the primary has to keep refreshing.
+    """
 
     status: Literal["done", "lost", "files", "stale", "failed"]
     last_seq_no: int = -1

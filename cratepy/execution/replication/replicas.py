@@ -1,8 +1,9 @@
-"""This node's replicas: what their primaries, on other nodes, say to them.
+"""Applies the messages of remote primaries (:mod:`cratepy.execution.replication.replica_messages`) to this node's
+replicas.
 
-In: the messages of :mod:`cratepy.execution.replication.replica_messages`. Out: copies that follow, in the store. A copy is opened when its
-primary asks for it for the first time, because only then is it known what it may keep of its log. Nothing here decides:
-which copies there are is the cluster state's, and what they hold is the primary's.
+A replica is opened when its primary first contacts it, because only then is it known how much of its translog it may
+keep. This module makes no decisions: the cluster state determines which copies exist, and the primary determines their
+contents.
 """
 
 from __future__ import annotations
@@ -51,12 +52,12 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _LOST = Reply("lost")
-#: What may be wrong with a copy that is to take operations.
+#: The errors that applying operations to a replica can raise.
 _TAKE_ERRORS = (OutOfOrder, StaleRouting, CrateError, OSError)
 
 
 class ReplicaHost:
-    """See the module."""
+    """The request handlers for the replication messages that this node receives."""
 
     def __init__(
         self,
@@ -69,7 +70,9 @@ class ReplicaHost:
         clock: Clock,
         on_written: Callable[[str, int, str], None] = lambda _table_uuid, _shard, _name: None,
     ) -> None:
-        """``on_written`` is called for each directory that may have been created, which may be unwanted by then."""
+        """Create the handlers. ``on_written`` is called for each directory that may have been created, since it may no
+        longer be wanted by then.
+        """
         self._on_written = on_written
         self._cluster = cluster
         self._store = store
@@ -78,10 +81,10 @@ class ReplicaHost:
         self._durability = durability
         self._clock = clock
         self._threads = trio.CapacityLimiter(limits.REPLICA_THREADS_MAX)
-        #: Copies that a message is being done to; the next one waits.
+        #: A lock for each shard whose replica is handling a message.
         self._busy: dict[tuple[str, int], trio.Lock] = {}
         self._incoming: dict[tuple[str, int], tuple[str, IncomingCopy]] = {}
-        #: The last time that each copy here was filled with files.
+        #: The progress of the latest file-based recovery of each local copy.
         self.recoveries: dict[tuple[str, int], RecoveryProgress] = {}
 
     def register(self) -> None:
@@ -94,7 +97,10 @@ class ReplicaHost:
 
     @asynccontextmanager
     async def _alone(self, replica: Replica) -> AsyncIterator[None]:
-        """One message at a time per copy: a primary that lost its connection may ask again before the first answer is there."""
+        """Hold the shard's lock, so that a replica handles one message at a time.
+
+        A primary that lost its connection may resend a request while the first is still being handled.
+        """
         key = (replica.table_uuid, replica.shard)
         lock = self._busy.setdefault(key, trio.Lock())
         try:
@@ -105,14 +111,14 @@ class ReplicaHost:
                 del self._busy[key]
 
     async def _wait_released(self, replica: Replica) -> None:
-        """The open copy of the shard is about to be closed: let searches that read it end first."""
+        """Wait a limited time for the queries that read the shard's open copy, before that copy is closed."""
         copy = self._store.copy(replica.table_uuid, replica.shard)
         if copy is not None:
             with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
                 await self._runs.wait_released(copy)
 
     def _copy(self, replica: Replica) -> Shard | None:
-        """The open copy, if it is this one and follows."""
+        """Return the shard's open copy if it has this allocation id and is a replica, otherwise None."""
         copy = self._store.copy(replica.table_uuid, replica.shard)
         is_it = copy is not None and copy.allocation_id == replica.allocation_id and copy.is_following
         return copy if is_it else None
@@ -120,6 +126,7 @@ class ReplicaHost:
     # --- operations --------------------------------------------------------------------------------------------------
 
     async def _on_follow(self, _source: str, request: Follow) -> Reply:
+        """Open the replica or align it with the primary's history, and reply with its local checkpoint."""
         replica = request.replica
         routing = await self._routing(replica)
         if routing is None:
@@ -132,13 +139,13 @@ class ReplicaHost:
                     last = await self._workers.open(
                         lambda: copy.replication.follow(following, primary_term=replica.primary_term)
                     )
-                    # Operations of a message before, whose answer the primary has not got, may still be on their way to the disk.
+                    # Operations of an earlier message, whose reply the primary missed, may not be durable yet.
                     await self._durability.wait(((copy, copy.position),))
                 else:
                     await self._wait_released(replica)
                     last = await self._workers.open(self._open, replica, routing, following)
             except Diverged as error:
-                logger.info("replica needs files: %s", error)
+                logger.info("replica needs a file-based recovery: %s", error)
                 return Reply("files", reason=str(error))
             except StaleRouting as error:
                 return Reply("stale", reason=str(error))
@@ -149,7 +156,10 @@ class ReplicaHost:
         return Reply("done", last)
 
     async def _routing(self, replica: Replica) -> ShardRouting | None:
-        """The shard's routing, if it has the copy here; waits a moment for a state that the primary has seen before this node."""
+        """Return the shard's routing if it assigns this replica to this node, otherwise None.
+
+        Waits briefly for a cluster state that the primary has applied before this node.
+        """
 
         def is_known(state: ClusterState) -> bool:
             table = state.tables.get(replica.table_uuid)
@@ -167,12 +177,18 @@ class ReplicaHost:
         return self._routing_in(state, replica)
 
     def _has_this_process(self, state: ClusterState) -> bool:
-        """Until the master knows of a restart, it believes news of the copies from before it, whose files may be lost since."""
+        """Return True if the cluster state lists this run of the node, and not one from before a restart.
+
+        Until the master knows of a restart, it would accept reports about the copies from before it, whose files may
+        have been lost since.
+        """
         known = state.nodes.get(self._cluster.node_id)
         return known is not None and known.ephemeral_id == self._cluster.transport.ephemeral_id
 
     def _routing_in(self, state: ClusterState, replica: Replica) -> ShardRouting | None:
-        """The shard's routing, if this node has the copy as a replica of the primary that asks. Any thread."""
+        """Return the shard's routing if ``state`` assigns the replica to this node under the sender's primary term,
+        otherwise None. Thread-safe.
+        """
         table = state.tables.get(replica.table_uuid)
         if table is None or not self._has_this_process(state):
             return None
@@ -186,7 +202,10 @@ class ReplicaHost:
         return routing if is_here and routing.primary_term == replica.primary_term else None
 
     def _open(self, replica: Replica, routing: ShardRouting, following: Following) -> int:
-        """On a thread. A copy that counts as complete must be there: a new one would be taken for what it is not."""
+        """Open or create the replica and return its last logged seq_no. Runs on a worker thread.
+
+        An in-sync copy is never created: a new, empty copy would be mistaken for one that has all writes.
+        """
         definition = self._definition(replica)
         if definition is None:
             raise StaleRouting(f"table {replica.table_uuid} is gone")
@@ -210,7 +229,10 @@ class ReplicaHost:
         return None if table is None else full_definition(state, table)
 
     def _on_take(self, _source: str, request: Take) -> PendingReply | Awaitable[Reply]:
-        """Few operations are logged at once, and answered when the disk has them; all else is done by a task."""
+        """Handle a batch of operations.
+
+        A small batch is logged inline and acknowledged once durable. Anything else goes to a task.
+        """
         replica = request.replica
         copy = self._copy(replica)
         is_at_once = (
@@ -236,7 +258,9 @@ class ReplicaHost:
         return reply
 
     def _ends_recovery(self, request: Take) -> bool:
-        """Return True for a message without operations to an initializing copy: the primary is about to report it."""
+        """Return True if the message has no operations and its target is initializing, so the primary is about to
+        report it as started.
+        """
         replica = request.replica
         table = None if request.frame is not None else self._cluster.state.tables.get(replica.table_uuid)
         return table is not None and any(
@@ -245,6 +269,7 @@ class ReplicaHost:
         )
 
     async def _take(self, request: Take) -> Reply:
+        """Log a batch of operations, wait until it is durable, and reply. This is the general path, which may block."""
         replica, frame = request.replica, request.frame
         async with self._alone(replica):
             copy = self._copy(replica)
@@ -262,7 +287,7 @@ class ReplicaHost:
                 if frame is not None:
                     await self._durability.wait(((copy, position),))
                 if copy.is_behind and self._ends_recovery(request):
-                    # A copy that cannot show its rows must not be reported as started.
+                    # A copy that cannot make its rows visible must not be reported as started.
                     await trio.to_thread.run_sync(copy.catch_up, limiter=self._threads)
             except _TAKE_ERRORS as error:
                 return _refusal(replica, error)
@@ -271,19 +296,20 @@ class ReplicaHost:
     # --- files -------------------------------------------------------------------------------------------------------
 
     async def _on_files(self, _source: str, request: Files) -> Reply:
+        """Start receiving files for a replica, and reply with the names of those that it lacks."""
         replica = request.replica
         routing = await self._routing(replica)
         if routing is None:
             return Reply("stale", reason="the cluster state does not have this copy here")
         if replica.allocation_id in routing.in_sync:
-            # It may be the only other place where acknowledged rows are.
-            return Reply("failed", reason="the copy counts as complete and is not overwritten")
+            # It may be the only other copy of acknowledged rows.
+            return Reply("failed", reason="the copy is in the in-sync set and must not be overwritten")
         key = (replica.table_uuid, replica.shard)
         async with self._alone(replica):
             await self._forget_incoming(key)
             if self._routing_in(self._cluster.state, replica) is None:
                 return Reply("stale", reason="the cluster state does not have this copy here")
-            # Without a wait since that check: from now on the store stops the transfer before it deletes the table.
+            # No await since that check, so from now on the store stops the transfer before it deletes the table.
             incoming = self._store.incoming(*key, replica.allocation_id, request.manifest)
             self._on_written(*key, replica.allocation_id + INCOMING_SUFFIX)
             try:
@@ -310,6 +336,7 @@ class ReplicaHost:
         return Reply("done")
 
     def _note_begun(self, key: tuple[str, int], replica: Replica, incoming: IncomingCopy, wanted: list[str]) -> None:
+        """Create the progress record of a file-based recovery, and drop the records of deleted tables."""
         for known in [known for known in self.recoveries if known[0] not in self._cluster.state.tables]:
             del self.recoveries[known]
             self._incoming.pop(known, None)
@@ -324,7 +351,7 @@ class ReplicaHost:
         )
 
     async def _on_open(self, _source: str, request: Open) -> Reply:
-        """All files are there. The copy is opened by the next ``replica/follow``."""
+        """Install the files of a completed transfer. The next ``replica/follow`` message opens the copy."""
         replica = request.replica
         key = (replica.table_uuid, replica.shard)
         async with self._alone(replica):
@@ -353,14 +380,14 @@ class ReplicaHost:
         return incoming if allocation_id == replica.allocation_id else None
 
     async def _forget_incoming(self, key: tuple[str, int]) -> None:
-        """An attempt before ended somewhere between."""
+        """Close and discard the shard's unfinished file transfer, if an earlier attempt left one."""
         _, before = self._incoming.pop(key, ("", None))
         if before is not None:
             await self._workers.files(before.close)
 
 
 class _Logged:
-    """Operations that wait for the disk; then the primary is told that they are here."""
+    """A durability callback that acknowledges logged operations to the primary once they are on disk."""
 
     __slots__ = ("_copy", "_last_seq_no", "_replica", "_reply")
 
@@ -379,12 +406,16 @@ class _Logged:
 
 
 def _is_small(frame: Frame | None) -> bool:
-    """Whether the operations may be logged on the event loop."""
+    """Return True if the batch is small enough to be logged on the event loop."""
     return frame is None or sum(map(len, frame.records)) <= limits.REPLICA_INLINE_BYTES
 
 
 def _log(copy: Shard, request: Take) -> int:
-    """Returns the position that has to be durable before the primary is told. Raises one of ``_TAKE_ERRORS``."""
+    """Append the request's operations to the replica's translog. Return the position that must be durable before they
+    are acknowledged.
+
+    Raises one of ``_REPLICATION_ERRORS``.
+    """
     term = request.replica.primary_term
     return copy.replication.take(request.frame, primary_term=term, confirmed=request.confirmed, shown=request.shown)
 
@@ -402,6 +433,7 @@ def _refusal(replica: Replica, error: Exception) -> Reply:
 
 
 def _failed(replica: Replica, error: Exception) -> Reply:
+    """Log a replica's error and return a reply with the status ``failed``."""
     reason = error.message if isinstance(error, CrateError) else str(error)
     logger.warning("replica %s of [%s][%d]: %s", replica.allocation_id, replica.table_uuid, replica.shard, reason)
     return Reply("failed", reason=reason)

@@ -1,10 +1,10 @@
-"""A node's part in replication: its primaries with their replicas, and its replicas that become primaries.
+"""Coordinates replication on one node: manages its primaries' replicas, and promotes and demotes its copies.
 
-In: every committed cluster state, as an applier; the open copies of the store. Out: a group for each primary here that has other
-copies, a link to each of its replicas, and commands for the master: this replica is complete, that one does not answer.
+On every committed cluster state it maintains a replication group for each local primary that has other copies, and a
+link to each replica. It reports to the master when a replica has caught up or does not respond.
 
-A copy changes its role in the applier itself, before anybody on this node can see the state that says so. So who finds a primary
-in the state finds it ready, and who was still writing to an old one is told that it is none.
+A copy changes its role inside the applier, before any other code on this node can see the new state. So a request that
+finds a primary in the state finds it ready, and a write to a former primary is rejected.
 """
 
 from __future__ import annotations
@@ -52,16 +52,16 @@ _Key = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class _Led:
-    """A shard whose primary is here, and which has other copies."""
+    """The replication state of a local primary that has other copies."""
 
     group: CopyGroup
     links: dict[str, ReplicaLink] = field(default_factory=dict)
-    #: Former primaries that count until their nodes say that they know.
+    #: Former primaries that stay tracked until their nodes report that they know of the handover.
     leaving: set[str] = field(default_factory=set)
 
 
 class Replicator:
-    """See the module. On the event loop."""
+    """The replication service of a node. Use only on the event loop."""
 
     def __init__(
         self,
@@ -90,10 +90,10 @@ class Replicator:
         )
         self._recoveries = Recoveries(cluster)
         self._led: dict[_Key, _Led] = {}
-        #: Links without a task yet, and copies that have lost their role and are to be closed.
+        #: Links whose task has not started yet, and demoted copies that have to be closed.
         self._new_links: list[ReplicaLink] = []
         self._resigned: list[Shard] = []
-        #: Links to copies that are complete and take the place of their primaries.
+        #: Links to replicas that have caught up and are about to replace their primaries.
         self._successors: list[ReplicaLink] = []
         self._changed = trio.Event()
         self._reports = CopyReports(cluster)
@@ -102,21 +102,22 @@ class Replicator:
         cluster.add_applier(self.on_state)
 
     def recoveries(self) -> Mapping[tuple[str, int], RecoveryProgress]:
-        """How far copies are that are being filled with files here, or were."""
+        """Return the progress of the latest file-based recovery of each local copy, keyed by table uuid and shard."""
         return self._host.recoveries
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Serve replication requests and run the links and background tasks, until cancelled."""
         self._token = trio.lowlevel.current_trio_token()
         self._host.register()
         try:
             await self._run_parts()
         finally:
-            # No copy answers any more: a refresh that waits for them would hold up the end of the process.
+            # No replica will reply any more, and a refresh that waits for one would block the shutdown.
             for led in self._led.values():
                 led.group.confirmation.end(primary_changed(led.group.shard))
 
     async def _run_parts(self) -> None:
+        """Start the background tasks, then keep starting tasks for new links, demoted copies and handovers."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reports.run)
             nursery.start_soon(DelayedCopies(cluster=self._cluster, clock=self._clock).run)
@@ -138,28 +139,30 @@ class Replicator:
                 await self._changed.wait()
                 self._changed = trio.Event()
 
-    # --- states ------------------------------------------------------------------------------------------------------
+    # --- cluster states ---
 
     def on_state(self, old: ClusterState, new: ClusterState) -> None:
-        """The applier."""
+        """Apply a committed cluster state: promote, demote and link the local copies of the tables that changed."""
         if new.tables is old.tables:
             return
         for uuid, table in new.tables.items():
             if old.tables.get(uuid) is not table:
                 self._look_at(table)
         for key in [key for key in self._led if key[0] not in new.tables]:
-            # Its rows may live on in the shards of a resize, made of another copy. Left leading, it would confirm alone what only it has.
+            # Its rows may live on in the shards of a resize, built from another copy. If it stayed primary, it would
+            # acknowledge writes that only it has.
             self._led[key].group.shard.replication.resign()
             self._end(key)
 
     def _look_at(self, table: TableState) -> None:
+        """Bring the roles of the local copies of one table in line with its routing."""
         uuid, me = table.definition.uuid, self._cluster.node_id
         for routing in table.routing:
             copy = self._store.copy(uuid, routing.shard)
             if copy is None:
                 primary = routing.primary
                 if primary is not None and primary.node_id == me:
-                    # A replica that had to lead while it was not open. The master has it opened anew, once it hears of it.
+                    # A replica was promoted while it was not open. Once informed, the master has it opened again.
                     self._reports.missing(uuid, routing, partial(self._is_closed, uuid, routing.shard))
                 self._report_left(uuid, routing)
                 continue
@@ -175,7 +178,10 @@ class Replicator:
         return self._store.copy(table_uuid, shard) is None
 
     def _report_left(self, uuid: str, routing: ShardRouting) -> None:
-        """Another copy has taken the place of a primary here: nobody is answered here any more, so it need not count."""
+        """Report each former primary on this node that was replaced by a relocation.
+
+        It serves no requests now, so it can leave the in-sync set.
+        """
         for copy in routing.copies:
             if copy.state == "leaving" and copy.node_id == self._cluster.node_id:
                 self._reports.stale(
@@ -190,21 +196,24 @@ class Replicator:
                 )
 
     def _resign(self, key: _Key, copy: Shard) -> None:
-        """Another copy leads, or this one is not wanted any more."""
+        """Demote a copy and schedule it to be closed, because another copy is the primary or this one is no longer
+        assigned here.
+        """
         copy.replication.resign()
         self._end(key)
         self._resigned.append(copy)
         self._changed.set()
 
     def _lead(self, key: _Key, copy: Shard, routing: ShardRouting, here: ShardCopy) -> None:
+        """Promote the copy if it is still a replica, and update its replication group and links from the routing."""
         confirmed = copy.replication.certain_seq_no
         if copy.is_following:
             try:
                 confirmed = copy.replication.lead(routing.primary_term)
             except (CrateError, StaleRouting) as error:
-                copy.fail(f"it cannot lead: {error}")
+                copy.fail(f"it cannot be promoted to primary: {error}")
                 return
-            logger.info("%s leads in term %d", copy, routing.primary_term)
+            logger.info("%s is promoted to primary in term %d", copy, routing.primary_term)
         leaving = {c.allocation_id for c in routing.copies if c.state == "leaving"}
         others = {
             c.allocation_id: c
@@ -221,7 +230,7 @@ class Replicator:
                 copy.replication.lead_alone()
                 return
             if not in_sync:
-                confirmed = copy.last_seq_no  # It was alone until now.
+                confirmed = copy.last_seq_no  # It had no in-sync replica until now.
             group = CopyGroup(copy, routing.primary_term, confirmed=confirmed, on_wanted=lambda: self._wake(key))
             led = self._led[key] = _Led(group)
         led.leaving.clear()
@@ -235,7 +244,10 @@ class Replicator:
             copy.replication.lead_alone()
 
     def _link(self, led: _Led, others: Mapping[str, ShardCopy]) -> None:
-        """A link to each of them. One that was struck off begins anew: what was counted of it is over."""
+        """Keep exactly one link to each replica in ``others``.
+
+        A replica that was marked stale and reassigned gets a new link and loses its recorded progress.
+        """
         for name, link in [*led.links.items()]:
             copy = others.get(name)
             if copy is None or (copy.node_id, copy.attempt) != (link.node_id, link.attempt):
@@ -259,7 +271,10 @@ class Replicator:
                 self._changed.set()
 
     def _end(self, key: _Key) -> None:
-        """Whoever still waits cannot know what becomes of his write."""
+        """Cancel the shard's links and close its replication group.
+
+        Writes that are still waiting fail with an unknown outcome.
+        """
         led = self._led.pop(key, None)
         if led is not None:
             for link in led.links.values():
@@ -267,7 +282,10 @@ class Replicator:
             led.group.end(primary_changed(led.group.shard))
 
     async def _close(self, copy: Shard) -> None:
-        """Close a copy that lost its role, after the queries that read it. Its files go if nobody can need them any more."""
+        """Close a demoted copy once the queries that read it have ended.
+
+        Its files are deleted later if they are no longer needed.
+        """
         key = (copy.table_uuid, copy.shard)
         with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
             await self._runs.wait_released(copy)
@@ -275,9 +293,9 @@ class Replicator:
         self._leftovers.add(*key, copy.allocation_id)
 
     async def show_everywhere(self, copy: Shard) -> bool:
-        """Return when searches of all complete copies see what those of their primary, this one, see now.
+        """Wait until everything that is now visible on this primary is also visible on all in-sync replicas.
 
-        False: it leads no more. Raises CopiesBehind.
+        Return False if the copy is no longer the primary. Raises CopiesBehind on timeout.
         """
         key, seq_no = (copy.table_uuid, copy.shard), copy.shown_seq_no
         begun = self._clock.monotonic()
@@ -302,11 +320,15 @@ class Replicator:
     # --- waiting -----------------------------------------------------------------------------------------------------
 
     def _is_overdue(self, waited_s: float) -> bool:
-        """Whether to stop waiting for replicas. A node that is cut off cannot have a silent replica marked as stale."""
+        """Return True if it is time to stop waiting for replicas.
+
+        A node that is cut off from the master has its own limit, because it cannot get an unresponsive replica marked
+        stale.
+        """
         return waited_s >= (limits.NO_MASTER_PATIENCE_S if self._cluster.is_cut_off else limits.CONFIRMED_TIMEOUT_S)
 
     def _wake(self, key: _Key) -> None:
-        """Somebody waits for the copies of a shard. Any thread."""
+        """Wake the shard's links because a caller is waiting for replication. Thread-safe."""
         if threading.get_ident() == self._loop:
             self._wake_links(key)
         elif self._token is not None:
@@ -320,7 +342,10 @@ class Replicator:
             self._report_missing(led)
 
     def _report_missing(self, led: _Led) -> None:
-        """Nothing can be confirmed before the master has struck off the copies that have no node."""
+        """Report as stale the in-sync copies without a node that a write is waiting for.
+
+        No write is acknowledged until the master removes them.
+        """
         if led.group.in_sync.issubset(led.links):
             return
         for name in led.group.behind():
@@ -341,6 +366,9 @@ class Replicator:
         )
 
     def _on_complete(self, link: ReplicaLink) -> None:
+        """Handle a replica that has caught up: start a handover if it replaces the primary, otherwise report it as
+        started.
+        """
         shard = link.group.shard
         table = self._cluster.state.tables.get(shard.table_uuid)
         copies = () if table is None else table.routing[shard.shard].copies
@@ -351,7 +379,11 @@ class Replicator:
             self._report_complete(link)
 
     async def _hand_over(self, link: ReplicaLink) -> None:
-        """Let another copy lead in place of one here, with no write in flight: whose outcome would not be known here any more."""
+        """Pause writes, wait until those in flight are replicated, and then report the replica that will replace this
+        primary.
+
+        After the handover this node could not learn the outcome of a write in flight.
+        """
         shard = link.group.shard
         shard.replication.hold_writes(limits.HANDOVER_S)
         with trio.move_on_after(limits.HANDOVER_DRAIN_S):
@@ -361,6 +393,7 @@ class Replicator:
         self._report_complete(link)
 
     def _report_complete(self, link: ReplicaLink) -> None:
+        """Ask the master to mark the link's replica as started and in-sync."""
         shard = link.group.shard
         self._reports.complete(
             StartedCopy(
@@ -373,7 +406,9 @@ class Replicator:
         )
 
     async def _watch(self) -> None:
-        """Find those who wait for a copy that does not answer, and in the end tell them."""
+        """Watch for writes that wait too long for a replica: first report the replica as stale, and in the end fail the
+        writes.
+        """
         since: dict[_Key, tuple[int, float]] = {}
         while True:
             await trio.sleep(limits.REPLICA_WATCH_S)
@@ -382,7 +417,7 @@ class Replicator:
             for key, led in self._led.items():
                 awaited = led.group.confirmation.first_awaited
                 if awaited < 0 and is_cut_off:
-                    awaited = led.group.confirmation.awaited  # A refresh on a thread would wait in vain, too.
+                    awaited = led.group.confirmation.awaited  # A refresh on a thread would also wait in vain.
                 if awaited < 0:
                     continue
                 begun, at = before.get(key, (awaited, now))

@@ -1,7 +1,7 @@
-"""What a node's primaries tell the master about their copies: this one is complete, go on without that one.
+"""Reports to the master that a replica has caught up, that a copy is stale, or that a primary is not open.
 
-In: reports, on the event loop. Out: commands, repeated until the master has heard them or the state has moved on. A module of its own because
-a report outlives whatever found it out: a link that breaks, a master that is just being elected.
+Each report is retried until the master has applied it or the cluster state has made it obsolete. Reports have tasks of
+their own because they must outlive the link that caused them, and must survive a master election.
 """
 
 from __future__ import annotations
@@ -25,30 +25,36 @@ logger = logging.getLogger(__name__)
 
 
 class CopyReports:
-    """See the module."""
+    """The queue of this node's pending reports to the master. Use only on the event loop."""
 
     def __init__(self, cluster: ClusterService) -> None:
         self._cluster = cluster
         self._complete: dict[str, StartedCopy] = {}
         self._stale: dict[str, CopyStale] = {}
         self._missing: dict[str, tuple[ShardFailed, Callable[[], bool]]] = {}
-        #: Copies of which the master is being told that they are stale.
+        #: The allocation ids of the copies that are currently being reported as stale.
         self._telling: set[str] = set()
         self._changed = trio.Event()
 
     def complete(self, copy: StartedCopy) -> None:
-        """A replica has everything that was acknowledged, and will have whatever is."""
+        """Queue a report that a replica has every acknowledged write and will receive all future ones."""
         self._complete[copy.allocation_id] = copy
         self._changed.set()
 
     def stale(self, copy: CopyStale) -> None:
-        """A copy does not take what it would have to have; nothing is acknowledged before the master has struck it off."""
+        """Queue a request to remove a copy from the in-sync set.
+
+        No write that the copy lacks is acknowledged until the master has done so.
+        """
         if copy.allocation_id not in self._telling:
             self._stale[copy.allocation_id] = copy
             self._changed.set()
 
     def missing(self, table_uuid: str, routing: ShardRouting, is_missing: Callable[[], bool]) -> None:
-        """The state says that a primary is started here, and there is none; perhaps only for a moment."""
+        """Queue a report that the routing has a started primary on this node, but the copy is not open.
+
+        That may be transient, so ``is_missing`` is checked again before each attempt.
+        """
         primary = routing.primary
         assert primary is not None
         failed = ShardFailed(
@@ -56,13 +62,13 @@ class CopyReports:
             shard=routing.shard,
             allocation_id=primary.allocation_id,
             primary_term=routing.primary_term,
-            reason="it was not open when it had to lead",
+            reason="it was not open when it was promoted to primary",
         )
         self._missing[primary.allocation_id] = (failed, is_missing)
         self._changed.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Start a task for each queued report, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 await self._changed.wait()
@@ -79,15 +85,21 @@ class CopyReports:
                     self._complete.clear()
 
     async def _tell_complete(self, copies: list[StartedCopy]) -> None:
-        """All together: they often come to be so at the same time."""
+        """Report replicas as started until the cluster state reflects it.
+
+        They share one command, because they often finish together.
+        """
         while wanted := [copy for copy in copies if _is_awaited(self._cluster.state, copy)]:
             await self._tell(ShardsStarted(tuple(wanted)))
             await trio.sleep(limits.REPLICA_REPORT_RETRY_S)
 
     async def _tell_stale(self, stale: CopyStale) -> None:
-        """Until it is heard, and no longer: the state that strikes the copy off may give it a node again."""
+        """Report a stale copy until the master has accepted the report.
+
+        It must not be repeated after that, because the state that removes the copy may also assign it to a node again.
+        """
         if stale.reason != MOVED:
-            logger.warning("going on without copy %s: %s", stale.allocation_id, stale.reason)
+            logger.warning("removing copy %s from the in-sync set: %s", stale.allocation_id, stale.reason)
         while _counts(self._cluster.state, stale):
             if await self._tell(stale):
                 break
@@ -103,22 +115,24 @@ class CopyReports:
             await self._tell(failed)
 
     async def _tell(self, command: Command) -> bool:
-        """Whether the master has heard it."""
+        """Submit a command to the master. Return False if that failed."""
         try:
             await self._cluster.submit(command)
         except CrateError as error:
-            logger.info("cannot tell the master of a copy: %s", error.message)
+            logger.info("could not report a shard copy to the master, will retry: %s", error.message)
             return False
         return True
 
 
 def _routing(state: ClusterState, table_uuid: str, shard: int, primary_term: int) -> ShardRouting | None:
+    """Return the shard's routing, or None if the table is gone or the primary term has changed."""
     table = state.tables.get(table_uuid)
     routing = None if table is None else table.routing[shard]
     return routing if routing is not None and routing.primary_term == primary_term else None
 
 
 def _is_awaited(state: ClusterState, copy: StartedCopy) -> bool:
+    """Return True if the copy is still initializing, in the same primary term and allocation attempt."""
     routing = _routing(state, copy.table_uuid, copy.shard, copy.primary_term)
     return routing is not None and any(
         other.allocation_id == copy.allocation_id
@@ -129,6 +143,7 @@ def _is_awaited(state: ClusterState, copy: StartedCopy) -> bool:
 
 
 def _counts(state: ClusterState, stale: CopyStale) -> bool:
+    """Return True if the copy is still in-sync or assigned to a node, in the report's primary term."""
     routing = _routing(state, stale.table_uuid, stale.shard, stale.primary_term)
     return routing is not None and (
         stale.allocation_id in routing.in_sync

@@ -1,7 +1,6 @@
-"""The repositories of the cluster as this node uses them: opened once, with threads and rates of their own.
+"""Opens the cluster's repositories on this node, and runs calls to them on dedicated threads with rate limits.
 
-In: a :class:`Repository` of the cluster state. Out: its :class:`SnapshotLibrary`, and threads to call it on. Slow servers hold up nothing but
-these threads: files go on some, questions on others.
+A slow repository server blocks only these threads. File transfers use one pool and metadata requests another.
 """
 
 from __future__ import annotations
@@ -36,21 +35,24 @@ Direction = Literal["max_snapshot_bytes_per_sec", "max_restore_bytes_per_sec"]
 
 
 class Repositories:
-    """See the module."""
+    """This node's cache of open repositories, with their thread pools and throttles."""
 
     def __init__(self, *, cluster: ClusterService, clock: Clock, places: RepositoryPlaces, outside: Outside) -> None:
         self._outside = outside
         self._cluster = cluster
         self._clock = clock
         self._places = places
-        #: By name, with the definition that each was opened with.
+        #: The open repositories by name, each with the definition that it was opened with.
         self._opened: dict[str, tuple[Repository, SnapshotLibrary]] = {}
         self._throttles: dict[tuple[str, str], Throttle] = {}
         self._asking = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
         self._moving = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
 
     def named(self, name: str) -> SnapshotLibrary:
-        """Of the cluster state. Any worker thread. Raises RepositoryUnknown, RepositoryFailed."""
+        """Return the repository that the cluster state has under ``name``, and open it if it is new or was altered.
+
+        Call on any worker thread. Raises RepositoryUnknown or RepositoryFailed.
+        """
         repository = known_repository(self._cluster.state, name)
         known, library = self._opened.get(name, (None, None))
         if library is None or known != repository:
@@ -59,7 +61,10 @@ class Repositories:
         return library
 
     def open(self, repository: Repository) -> SnapshotLibrary:
-        """Any worker thread. Raises RepositoryFailed if this node may not use it, or its settings make no sense."""
+        """Open a repository without caching it. Call on any worker thread.
+
+        Raises RepositoryFailed if this node may not use it or its settings are invalid.
+        """
         settings = repository.settings
         store: ObjectStore
         if repository.type == "fs":
@@ -99,15 +104,18 @@ class Repositories:
         return store
 
     async def ask(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
-        """Call what looks into a repository, on a thread."""
+        """Call a function that reads or writes repository metadata, on a thread of the metadata pool."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._asking)
 
     async def move(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
-        """Call what sends or fetches a file, on a thread."""
+        """Call a function that uploads or downloads a file, on a thread of the transfer pool."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._moving)
 
     async def move_all(self, move_one: Callable[[_T], None], files: Sequence[_T]) -> None:
-        """Several files side by side; the first error ends the others, and is raised."""
+        """Call ``transfer_one`` for each file, several at a time.
+
+        The first error cancels the remaining transfers and is raised.
+        """
         waiting = iter(files)
         failures: list[Exception] = []
 
@@ -115,7 +123,7 @@ class Repositories:
             try:
                 for file in waiting:
                     await self.move(move_one, file)
-            except Exception as error:  # raised below as it is: the nursery would wrap it
+            except Exception as error:  # re-raised below, because the nursery would wrap it in a group
                 failures.append(error)
                 siblings.cancel()
 
@@ -126,7 +134,11 @@ class Repositories:
             raise failures[0]
 
     def pace(self, name: str, direction: Direction) -> Pace:
-        """For functions that :meth:`move` calls: holds the node to the repository's rate, and ends them when their task is cancelled."""
+        """Return a callback that enforces the repository's rate limit on this node. It is for functions run by
+        :meth:`run_transfer`.
+
+        The callback also aborts the transfer when its task is cancelled.
+        """
         throttle = self._throttles.setdefault((name, direction), Throttle(burst_s=limits.REPOSITORY_BURST_S))
 
         async def wait(size: int) -> None:

@@ -1,7 +1,7 @@
-"""What of a snapshot a RESTORE wants, as one command for the master. Pure.
+"""Selects what a RESTORE statement asks for from a snapshot's contents, and builds the :class:`BeginRestore` command.
+Does no I/O.
 
-In: the statement's plan, the snapshot's head and contents. Out: a :class:`BeginRestore` with new uuids and names, or the CrateError that says what
-the snapshot does not have. Whether the names are free is the master's to say.
+The restored tables get new uuids and, if requested, new names. The master checks whether the names are free.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ replace = msgspec.structs.replace
 
 @dataclass(frozen=True, slots=True)
 class _Chosen:
-    """A table and those of its partitions that are wanted. ``is_part``: they were named one by one."""
+    """A table to restore, with its selected partitions.
+
+    ``has_named_partitions`` is True if the statement listed them individually.
+    """
 
     table: TableDefinition
     partitions: tuple[TableDefinition, ...]
@@ -49,7 +52,10 @@ def restore_command(
     started_ms: int,
     new_id: Callable[[], str],
 ) -> BeginRestore:
-    """Raises ResourceUnknown, PartitionUnknown, RestoreFailed, SQLParseError, MissingPrivilege."""
+    """Build the command that restores the selected tables and metadata, and check that ``user`` may restore them.
+
+    Raises ResourceUnknown, PartitionUnknown, RestoreFailed, SQLParseError or MissingPrivilege.
+    """
     access = Access(state.roles, user)
     has_tables = plan.tables is not None or "TABLES" in plan.sections
     chosen = _chosen_tables(plan, contents) if has_tables else []
@@ -112,6 +118,7 @@ def restore_command(
 
 
 def _chosen_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> list[_Chosen]:
+    """Return the snapshot's tables and partitions that the statement names, or all of them if it names none."""
     relations = {table.name: table for table in contents.tables if table.partition is None}
     partitions: dict[str, dict[PartitionValues, TableDefinition]] = {table.uuid: {} for table in relations.values()}
     for table in contents.tables:
@@ -145,7 +152,10 @@ def _chosen_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> lis
 
 
 def _values(table: TableDefinition, wanted: ChosenTable) -> PartitionValues:
-    """The values that a PARTITION clause names, as texts. Raises SQLParseError, ConversionError."""
+    """Return the values of a PARTITION clause as strings, in the order of the partition columns.
+
+    Raises SQLParseError or ConversionError.
+    """
     written = dict(wanted.partition)
     if written.keys() != set(table.partitioned_by) or len(written) != len(wanted.partition):
         raise SQLParseError(
@@ -165,7 +175,7 @@ def _primary_terms(contents: SnapshotContents) -> Mapping[tuple[str, int], int]:
 
 
 def _terms(plan: RestoreSnapshotPlan, table: TableDefinition, known: Mapping[tuple[str, int], int]) -> tuple[int, ...]:
-    """Of each shard. Raises RestoreFailed if the snapshot lacks one."""
+    """Return the primary term of each of the table's shards. Raises RestoreFailed if the snapshot lacks a shard."""
     missing = [shard for shard in range(table.shards) if (table.uuid, shard) not in known]
     if missing:
         raise RestoreFailed(
@@ -180,6 +190,7 @@ def _listed(shards: Iterable[int]) -> str:
 
 
 def _renamed(plan: RestoreSnapshotPlan, name: RelationName) -> RelationName:
+    """Apply the statement's rename patterns to a relation name, and validate the result."""
     renamed = RelationName(_replaced(plan.schemas, name.schema), _replaced(plan.names, name.name))
     if renamed != name:
         check_relation_name(renamed)

@@ -1,8 +1,8 @@
-"""Puts together what a snapshot contains, although tables are altered, renamed and dropped while it is made.
+"""Assembles the contents of a snapshot, whose tables may be altered, renamed and dropped while it is being created.
 
 Names, views, users and settings are those of the moment when the snapshot began. Columns are the newest, because the
-files may have any of them. A table or partition that was dropped meanwhile is kept if all its shards had been sent.
-Whatever was there at the beginning and is missing at the end is a failure, so the snapshot is PARTIAL.
+files may have any of them. A table or partition that was dropped meanwhile is kept if all its shards had been uploaded.
+Anything else that existed at the start and is missing at the end is a failure, and makes the snapshot PARTIAL.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ replace = msgspec.structs.replace
 
 @dataclass(frozen=True, slots=True)
 class SnapshotHistory:
-    """What a node has seen of the tables of a running snapshot. Every node keeps it, since any may become the master."""
+    """The changes to a running snapshot's tables that this node has seen.
+
+    Every node keeps one, since any node may become the master.
+    """
 
     #: The first cluster state with the snapshot that this node has applied.
     first: ClusterState
@@ -41,7 +44,10 @@ class SnapshotHistory:
                 self.dropped[uuid] = old.tables[uuid].definition
 
     def find_definition(self, uuid: str, state: ClusterState) -> TableDefinition | None:
-        """Return the newest definition under its first name; None if it was dropped before this node saw the snapshot."""
+        """Return a table's newest definition, under the name that it had when the snapshot began.
+
+        Return None if it was dropped before this node saw the snapshot.
+        """
         first, table = self.first.tables.get(uuid), state.tables.get(uuid)
         newest = self.dropped.get(uuid) if table is None else table.definition
         if first is None or newest is None:
@@ -49,7 +55,7 @@ class SnapshotHistory:
         return replace(newest.detached(), name=first.definition.name)
 
     def describe(self, uuid: str) -> str:
-        """Name a table or partition for the list of failures."""
+        """Return the label of a table or partition for the list of failures."""
         table = self.first.tables.get(uuid)
         if table is None:
             return f"[{uuid}]"
@@ -60,7 +66,9 @@ class SnapshotHistory:
 def gather_contents(
     snapshot: RunningSnapshot, history: SnapshotHistory, state: ClusterState, manifests: Sequence[Manifest]
 ) -> tuple[SnapshotContents, list[str]]:
-    """Return the contents of a snapshot whose shards have been sent, and a failure for everything that was lost."""
+    """Return the contents of a snapshot whose shards have been uploaded, and a failure message for each lost table or
+    column.
+    """
     sent = {(manifest.table_uuid, manifest.shard) for manifest in manifests}
     kept: dict[str, TableDefinition] = {}
     failures: list[str] = []

@@ -1,8 +1,9 @@
-"""The master's part in a snapshot: has every shard sent, then writes down what there is.
+"""Creates snapshots on the master: asks each primary to upload its shard, writes the snapshot's metadata, and records
+the outcome in the cluster state.
 
-In: snapshots of the cluster state that are in progress. Out: a snapshot in its repository, and in the state how it has ended. All that a
-master knows is in the state and the repository: the next one begins anew, finds what was sent, and goes on in a moment. A shard whose node is
-lost is sent by its next primary; one that nobody can send makes the snapshot PARTIAL, with the reason.
+All progress is in the cluster state and the repository, so a new master starts over, finds the files already uploaded
+and quickly catches up. A shard whose node is lost is uploaded by its next primary. A shard that cannot be uploaded at
+all makes the snapshot PARTIAL, with the reason.
 """
 
 from __future__ import annotations
@@ -40,36 +41,37 @@ logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _Sent:
-    """What has become of the shards."""
+    """The outcome of uploading the shards of a snapshot."""
 
     manifests: list[Manifest]
-    #: The uuid of the table or partition, and the message.
+    #: Pairs of a table's or partition's uuid and the failure message.
     failures: list[tuple[str, str]]
     total: int
 
 
 class SnapshotMaker:
-    """See the module."""
+    """The background task that creates running snapshots and cleans up aborted ones, while this node is the master."""
 
     def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
         self._cluster = cluster
         self._repositories = repositories
         self._clock = clock
-        #: Of the snapshots that are worked on here, by id; ABORTED ones are other work.
+        #: The cancel scopes of the running tasks, by snapshot id and state. Aborting a snapshot starts a different
+        #: task.
         self._working: dict[tuple[str, SnapshotState], trio.CancelScope] = {}
-        #: Of the snapshots that are in progress, by id.
+        #: The history of each snapshot in progress, by id.
         self._histories: dict[str, SnapshotHistory] = {}
         cluster.add_applier(self._on_state)
 
     def _on_state(self, old: ClusterState, new: ClusterState) -> None:
-        """Follow what happens to the tables of running snapshots."""
+        """Record the changes to the tables of running snapshots."""
         running = [snapshot for snapshot in new.snapshots.values() if snapshot.state == "IN_PROGRESS"]
         self._histories = {one.id: self._histories.get(one.id) or SnapshotHistory(new) for one in running}
         for snapshot in running:
             self._histories[snapshot.id].note_drops(snapshot, old, new)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Run a task for each running snapshot while this node is the master, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 state = self._cluster.state
@@ -93,10 +95,13 @@ class SnapshotMaker:
         with scope:
             await work(snapshot)
 
-    # --- ends --------------------------------------------------------------------------------------------------------
+    # --- ending a snapshot ---
 
     async def _end(self, snapshot: RunningSnapshot, state: SnapshotState, reason: str = "") -> None:
-        """Tell the cluster; this node may stop being master meanwhile, and then is cancelled."""
+        """Record the snapshot's final state in the cluster state, and retry until that succeeds.
+
+        The task is cancelled if this node stops being the master.
+        """
         logger.info("snapshot [%s:%s]: %s %s", snapshot.repository, snapshot.name, state, reason)
         command = EndSnapshot(id=snapshot.id, state=state, ended_ms=self._clock.wall_ms(), reason=reason)
         while True:
@@ -104,32 +109,39 @@ class SnapshotMaker:
                 await self._cluster.submit(command)
                 return
             except CrateError as error:
-                logger.warning("cannot tell how snapshot [%s] has ended: %s", snapshot.name, error.message)
+                logger.warning(
+                    "could not record the outcome of snapshot [%s], will retry: %s", snapshot.name, error.message
+                )
             await trio.sleep(limits.SNAPSHOT_RETRY_S)
 
     async def _remove(self, snapshot: RunningSnapshot) -> None:
-        """It was stopped: remove what was sent for it."""
+        """Delete the uploaded files of an aborted snapshot, and record that it has ended."""
         try:
             library = await self._repositories.ask(self._repositories.named, snapshot.repository)
             await self._repositories.ask(self._remove_now, library, snapshot)
         except CrateError as error:
-            logger.warning("files of snapshot [%s] stay until another one is dropped: %s", snapshot.name, error.message)
+            logger.warning(
+                "could not delete the files of snapshot [%s]; they remain until another snapshot is dropped: %s",
+                snapshot.name,
+                error.message,
+            )
         await self._end(snapshot, "ABORTED")
 
     def _remove_now(self, library: SnapshotLibrary, snapshot: RunningSnapshot) -> None:
-        # It may have been finished just before.
+        # The snapshot may have been completed just before it was aborted.
         library.store.delete([head_key(snapshot.name, snapshot.id)])
         cleaned = clean(library, id=self._clock.new_id(), clock=self._clock)
         if cleaned.hindrance:
-            logger.info("repository [%s] is cleaned later: %s", snapshot.repository, cleaned.hindrance)
+            logger.info("the cleanup of repository [%s] is postponed: %s", snapshot.repository, cleaned.hindrance)
 
-    # --- making one --------------------------------------------------------------------------------------------------
+    # --- creating a snapshot ---
 
     async def _make(self, snapshot: RunningSnapshot) -> None:
+        """Create a snapshot, retrying after repository errors, and record its outcome."""
         logger.info("snapshot [%s:%s] begins", snapshot.repository, snapshot.name)
         history = self._histories.get(snapshot.id)
         if history is None:
-            return  # It has ended before this task began.
+            return  # The snapshot ended before this task started.
         problem = ""
         for _ in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
             try:
@@ -147,12 +159,15 @@ class SnapshotMaker:
         await self._end(snapshot, "FAILED", problem)
 
     async def _attempt(self, snapshot: RunningSnapshot, history: SnapshotHistory) -> tuple[SnapshotState, str]:
-        """How it has ended, and why not well. Raises RepositoryFailed if it may be tried again, or another CrateError."""
+        """Make one attempt to create the snapshot. Return its final state and a description of any failures.
+
+        Raises RepositoryFailed if the attempt may be retried, and another CrateError otherwise.
+        """
         ask = self._repositories.ask
         library = await ask(self._repositories.named, snapshot.repository)
         key = head_key(snapshot.name, snapshot.id)
         if key in await ask(library.head_keys):
-            head = await ask(library.head, key)  # An earlier master could not tell any more that it was done.
+            head = await ask(library.head, key)  # An earlier master finished it but could not record that.
             return ("PARTIAL" if head.failures else "SUCCESS"), "; ".join(head.failures)
         attempt = self._clock.new_id()
         claim = Claim(library.store, "snapshot", id=f"{snapshot.id}-{attempt}", clock=self._clock)
@@ -165,7 +180,7 @@ class SnapshotMaker:
                 await ask(_release, claim)
 
     async def _wait_uncleaned(self, claim: Claim) -> None:
-        """Until nobody removes files from the repository."""
+        """Wait until no cleanup is deleting files from the repository. Raises RepositoryFailed on timeout."""
         deadline = trio.current_time() + limits.REPOSITORY_CLEANING_WAIT_S
         while others := await self._repositories.ask(claim.others, "cleaning"):
             if trio.current_time() > deadline:
@@ -173,7 +188,7 @@ class SnapshotMaker:
             await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
 
     async def _sent(self, snapshot: RunningSnapshot, attempt: str, claim: Claim) -> _Sent:
-        """Have all shards sent, some at a time, while the claim is kept."""
+        """Have all shards uploaded, several at a time, and keep renewing the claim on the repository meanwhile."""
         state = self._cluster.state
         waiting = [
             SendShard(snapshot.id, attempt, entry, routing.shard)
@@ -200,7 +215,7 @@ class SnapshotMaker:
                     try:
                         await self._repositories.ask(claim.renew)
                     except RepositoryFailed as error:
-                        logger.warning("%s", error.message)  # If it does not work in time, ``check`` finds that out.
+                        logger.warning("%s", error.message)  # ``check`` detects a claim that was not renewed in time.
 
         async with trio.open_nursery() as keepers:
             keepers.start_soon(keep_claim)
@@ -211,7 +226,7 @@ class SnapshotMaker:
         return sent
 
     async def _send(self, request: SendShard) -> Manifest | str:
-        """What the repository has of the shard now, or why it has not."""
+        """Ask the primary to upload one shard, with retries. Return its manifest, or the reason for the failure."""
         problem = ""
         for number in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
             if number:
@@ -236,7 +251,10 @@ class SnapshotMaker:
         return problem
 
     async def _primary_node(self, request: SendShard) -> str | None:
-        """Where the shard's primary is, now or soon."""
+        """Return the id of the node with the shard's primary, waiting a limited time for one.
+
+        Return None if there is none.
+        """
 
         def is_known(state: ClusterState) -> bool:
             table = state.tables.get(request.table_uuid)
@@ -259,6 +277,7 @@ class SnapshotMaker:
         claim: Claim,
         sent: _Sent,
     ) -> tuple[SnapshotState, str]:
+        """Write the snapshot's metadata to the repository. Return its final state and a description of any failures."""
         state = self._cluster.state
         contents, failures = gather_contents(snapshot, history, state, sent.manifests)
         kept = {definition.uuid for definition in contents.tables}
@@ -304,7 +323,9 @@ class SnapshotMaker:
 
 
 def other_than(state: ClusterState) -> Callable[[ClusterState], bool]:
-    """Whether a state is another one, if only because there is another master."""
+    """Return a predicate that is true for any cluster state object other than ``state``, even if only the master
+    differs.
+    """
     return lambda other: other is not state
 
 
@@ -316,4 +337,4 @@ def _release(claim: Claim) -> None:
     try:
         claim.release()
     except RepositoryFailed as error:
-        logger.info("a claim on a repository is left to end by itself: %s", error.message)
+        logger.info("could not release a claim on a repository; it will expire: %s", error.message)

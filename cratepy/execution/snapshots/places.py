@@ -1,7 +1,7 @@
-"""Where this node lets repositories be: settings ``path.repo`` and ``repositories.url.allowed_urls``.
+"""Checks repository locations against the node settings ``path.repo`` and ``repositories.url.allowed_urls``.
 
-In: the location or URL that a statement gives. Out: a directory, or nothing, or RepositoryFailed in CrateDB's words. Whoever may make a
-repository could otherwise write to any directory of the node, and have it call any server.
+Without this check, a user who may create a repository could write to any directory of the node and make it contact any
+server. Rejections raise RepositoryFailed with CrateDB's messages.
 """
 
 from __future__ import annotations
@@ -19,15 +19,23 @@ from cratepy.storage.filesystem import FileSystem
 
 @dataclass(frozen=True, slots=True)
 class RepositoryPlaces:
-    """``urls`` may have ``*`` for any text in each of their parts (scheme, host, path, query)."""
+    """The directories and URLs at which this node allows repositories.
+
+    Each component of a URL (scheme, host, path, query) may contain the wildcard ``*``.
+    """
 
     directories: tuple[Path, ...] = ()
     urls: tuple[str, ...] = ()
-    #: The disk that the directories are on; None: the operating system's.
+    #: The file system of the directories. None means the operating system's.
     files: FileSystem | None = None
 
     def directory(self, repository: str, location: str) -> Path:
-        """Where an ``fs`` repository is; a relative location is below the first directory. Links are followed before it is judged."""
+        """Return the directory of an ``fs`` repository, or raise RepositoryFailed if it is outside the allowed
+        directories.
+
+        A relative location is resolved against the first allowed directory. Symbolic links are resolved before the
+        check.
+        """
         if self.directories:
             path = (self.directories[0] / location).resolve()
             if any(path.is_relative_to(allowed.resolve()) for allowed in self.directories):
@@ -38,7 +46,10 @@ class RepositoryPlaces:
         )
 
     def url_directory(self, repository: str, url: str) -> Path | None:
-        """The directory that a ``url`` repository names, None if it is on a server."""
+        """Return the directory of a ``url`` repository, or None if it is on a server.
+
+        Raises RepositoryFailed if the URL is not allowed.
+        """
         parts = urlsplit(url)
         if parts.scheme == "file":
             try:
@@ -49,7 +60,7 @@ class RepositoryPlaces:
                 raise
         if parts.scheme not in ("http", "https"):
             raise RepositoryFailed(
-                f"[{repository}] unsupported url protocol [{parts.scheme}]: only http, https and file are"
+                f"[{repository}] unsupported url protocol [{parts.scheme}]: only http, https and file are supported"
             )
         if not self._is_allowed(url):
             raise RepositoryFailed(
@@ -63,12 +74,12 @@ class RepositoryPlaces:
         return any(all(map(fnmatchcase, given, _parts(allowed))) for allowed in self.urls)
 
 
-#: Of a node that was not told any: no directory, no server.
+#: The default for a node without these settings: no directory and no server is allowed.
 NO_PLACES: Final = RepositoryPlaces()
 
 
 def _parts(url: str) -> tuple[str, str, str, str]:
     parts = urlsplit(url)
-    # A path is compared as the server understands it: ``/allowed/../secret`` is none below ``/allowed``.
+    # Compare the path as the server interprets it: ``/allowed/../secret`` is not below ``/allowed``.
     path = posixpath.normpath(unquote(parts.path) or "/")
     return parts.scheme.lower(), parts.netloc.lower(), path, parts.query

@@ -1,8 +1,8 @@
-"""The nodes' part in a restore: the first primaries of its tables get their files from the repository.
+"""Restores shards: downloads the files of a restored table's initial primaries from the repository.
 
-In: a copy that the cluster state puts here and that shall begin with rows of a snapshot. Out: its directory, which is then opened as any
-other. A copy that cannot be made is the master's to give to another node, as any other; when nobody can make it, :class:`RestoreWatcher` ends
-the restore, and its tables go together.
+The resulting directory is then opened like that of any other copy. If a copy cannot be restored here, the master
+assigns it to another node as usual. If no node can restore it, :class:`RestoreWatcher` ends the restore and all of its
+tables are dropped.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ logger = logging.getLogger(__name__)
 
 
 class ShardFetcher:
-    """See the module."""
+    """Downloads the files of the shards that are restored onto this node."""
 
     def __init__(
         self,
@@ -55,12 +55,16 @@ class ShardFetcher:
         self._repositories = repositories
         self._clock = clock
         self._turns = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
-        #: The contents read last, by the snapshot's key: all shards of a restore ask for the same.
+        #: The snapshot contents that were read last, with the snapshot's key. All shards of a restore need the same
+        #: ones.
         self._contents: tuple[str, SnapshotContents] | None = None
         self._reading = trio.Lock()
 
     async def fetch(self, definition: TableDefinition, assignment: Assignment) -> None:
-        """Put the copy's files in their place. Raises StaleRouting: it is not wanted any more; CrateError, OSError."""
+        """Download the copy's files from the repository into its directory.
+
+        Raises StaleRouting if the copy is no longer wanted, and CrateError or OSError if the download fails.
+        """
         async with self._turns:
             source = definition.restored_from
             assert source is not None
@@ -103,7 +107,7 @@ class ShardFetcher:
             file_id = bytes.fromhex(self._clock.new_id().replace("-", ""))
             await self._workers.files(lambda: incoming.finish(file_id=file_id))
         except BaseException:
-            # The next attempt is another copy, perhaps on another node.
+            # The next attempt creates another copy, possibly on another node.
             with trio.CancelScope(shield=True):
                 await self._workers.files(incoming.abandon)
             raise
@@ -119,15 +123,15 @@ def _contents(library: SnapshotLibrary, restore: RunningRestore) -> SnapshotCont
 
 
 class RestoreWatcher:
-    """On the master: ends restores whose tables are there, or cannot be."""
+    """The background task on the master that ends a restore once it has succeeded or cannot succeed."""
 
     def __init__(self, *, cluster: ClusterService) -> None:
         self._cluster = cluster
-        #: Restores with a shard that no node may have, and since when.
+        #: For each restore with a shard that no node may hold, the time at which that was first noticed.
         self._homeless: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Check the running restores after each change of the cluster state, until cancelled."""
         while True:
             state = self._cluster.state
             running = [one for one in state.restores.values() if one.is_running] if self._cluster.is_master else []
@@ -142,12 +146,14 @@ class RestoreWatcher:
             if not is_told:
                 await trio.sleep(limits.SNAPSHOT_RETRY_S)
                 continue
-            with contextlib.suppress(RequestTimeout):  # then it is time to look again
+            with contextlib.suppress(RequestTimeout):  # time to check again
                 wait_s = limits.RESTORE_LOOK_S if self._homeless else float("inf")
                 await self._cluster.wait_for(other_than(state), timeout_s=wait_s)
 
     def _no_place(self, state: ClusterState, restore: RunningRestore) -> str | None:
-        """Why the restore is given up, if a shard has been without a node for too long."""
+        """Return the reason to abort the restore if one of its shards has been unassignable for too long, otherwise
+        None.
+        """
         shard = homeless_shard(state, restore)
         if shard is None:
             self._homeless.pop(restore.id, None)
@@ -158,11 +164,14 @@ class RestoreWatcher:
         return f"no node may have {shard}: disks may be too full, or settings of allocation forbid it"
 
     async def _end(self, restore: RunningRestore, reason: str) -> bool:
-        """Whether the cluster has heard it."""
-        logger.info("restore of [%s:%s]: %s", restore.repository, restore.snapshot, reason or "all shards are there")
+        """Record the end of a restore in the cluster state.
+
+        An empty ``reason`` means success. Return False if recording failed.
+        """
+        logger.info("restore of [%s:%s]: %s", restore.repository, restore.snapshot, reason or "all shards are restored")
         try:
             await self._cluster.submit(EndRestore(id=restore.id, reason=reason))
         except CrateError as error:
-            logger.warning("cannot tell how a restore has ended: %s", error.message)
+            logger.warning("could not record the outcome of a restore, will retry: %s", error.message)
             return False
         return True

@@ -1,8 +1,9 @@
-"""A node's part in a snapshot: the files of its primaries go to the repository.
+"""Uploads the files of this node's primaries to a repository, for a snapshot.
 
-In: the master's word to send a shard, again and again until it hears how that has ended. Out: the manifest of what the repository then has.
-A shard is flushed first, so that the snapshot has every row that was acknowledged before; its files are held while they are sent, and
-writers go on. The master may ask twice, or another master may ask: what runs goes on, what is there is not sent again.
+The master repeats its request for a shard until it receives the manifest or a failure. The shard is flushed first, so
+the snapshot has every row that was acknowledged before. Its files are retained during the upload, and writes continue.
+Requests are idempotent, also across a change of master: a running upload continues, and files that the repository has
+are not sent again.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ SEND_ACTION = "snapshot/shard"
 
 
 class SendShard(msgspec.Struct, frozen=True):
-    """``attempt`` is new each time the master begins the snapshot anew."""
+    """The master's request to upload one shard. ``attempt`` changes each time the master restarts the snapshot."""
 
     snapshot_id: str
     attempt: str
@@ -43,7 +44,10 @@ class SendShard(msgspec.Struct, frozen=True):
 
 
 class ShardSent(msgspec.Struct, frozen=True):
-    """``manifest``: it is done; ``problem``: it has failed; neither: it goes on."""
+    """The status of an upload. ``manifest`` is set if it is done and ``problem`` if it failed.
+
+    With neither, it is still running.
+    """
 
     manifest: Manifest | None = None
     problem: str = ""
@@ -57,7 +61,7 @@ class _Sending:
 
 
 class ShardSender:
-    """See the module."""
+    """Handles the master's requests to upload shards."""
 
     def __init__(
         self, *, cluster: ClusterService, store: ShardStore, workers: Workers, repositories: Repositories
@@ -71,18 +75,19 @@ class ShardSender:
         cluster.add_applier(self._on_state)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Register the request handler and host the upload tasks, until cancelled."""
         self._cluster.transport.register(SEND_ACTION, SendShard, self._on_send)
         async with trio.open_nursery() as self._nursery:
             await trio.sleep_forever()
 
     def _on_state(self, old: ClusterState, new: ClusterState) -> None:
-        """The applier: nobody asks any more for what belongs to a snapshot that has ended or was stopped."""
+        """Cancel the uploads of the snapshots that have ended or were aborted in the new cluster state."""
         if new.snapshots is not old.snapshots and self._sendings:
             for request in [request for request in self._sendings if not _is_wanted(new, request.snapshot_id)]:
                 self._sendings.pop(request).scope.cancel()
 
     async def _on_send(self, _source: str, request: SendShard) -> ShardSent:
+        """Start the upload unless it is already running, wait briefly for it, and reply with its status."""
         try:
             await self._cluster.wait_for(
                 lambda state: request.snapshot_id in state.snapshots, timeout_s=limits.ROUTING_WAIT_S
@@ -99,11 +104,11 @@ class ShardSender:
         with trio.move_on_after(limits.SNAPSHOT_WORD_S):
             await sending.has_ended.wait()
         if sending.outcome.problem:
-            self._sendings.pop(request, None)  # The next word of the master begins anew.
+            self._sendings.pop(request, None)  # The master's next request starts over.
         return sending.outcome
 
     def _forget_earlier(self, request: SendShard) -> None:
-        """What an earlier attempt of the master's has begun."""
+        """Cancel the uploads that earlier attempts of the same snapshot started."""
         for other in [other for other in self._sendings if other.snapshot_id == request.snapshot_id]:
             if other.attempt != request.attempt:
                 self._sendings.pop(other).scope.cancel()
@@ -119,7 +124,10 @@ class ShardSender:
         sending.has_ended.set()
 
     async def _send(self, request: SendShard) -> Manifest:
-        """Raises CrateError, StaleRouting, OSError."""
+        """Flush the shard, upload the files that the repository lacks, and return its manifest.
+
+        Raises CrateError, StaleRouting or OSError.
+        """
         shard = self._store.shard(request.table_uuid, request.shard)
         if shard is None or not shard.is_leading:
             raise CrateError("the primary is not on this node")
@@ -145,11 +153,14 @@ class ShardSender:
 
 
 def _release(shard: Shard) -> None:
-    """Whatever is wrong with the disk, the shard notes itself."""
+    """Release the files that were retained for the upload.
+
+    A disk error is only logged, because the shard records it itself.
+    """
     try:
         shard.replication.release()
     except OSError as error:
-        logger.warning("files of %s that were held stay until the next flush: %s", shard, error)
+        logger.warning("could not release the retained files of %s; they remain until the next flush: %s", shard, error)
 
 
 def _is_wanted(state: ClusterState, snapshot_id: str) -> bool:

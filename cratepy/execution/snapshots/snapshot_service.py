@@ -1,8 +1,8 @@
-"""Repositories and snapshots of one node, wired together: the front door of this package.
+"""Wires together the repository and snapshot services of one node. This is the package's entry point.
 
 ::
 
-    CREATE SNAPSHOT ─► cluster state ─► making (master) ─► sending (nodes with the primaries) ─► repository
+    CREATE SNAPSHOT ─► cluster state ─► creation (master) ─► sending (nodes with the primaries) ─► repository
     RESTORE SNAPSHOT ─► cluster state ─► restoring (nodes that get the primaries) ◄─ repository
 """
 
@@ -36,7 +36,7 @@ SnapshotPlan = PutRepositoryPlan | CreateSnapshotPlan | DropSnapshotPlan | Resto
 
 
 class SnapshotService:
-    """See the module."""
+    """Owns a node's repositories and its snapshot and restore tasks."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class SnapshotService:
         )
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Register the request handlers and run the background tasks until cancelled."""
         self._verifier.register()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sender.run)
@@ -69,7 +69,7 @@ class SnapshotService:
             nursery.start_soon(self._watcher.run)
 
     async def execute(self, plan: SnapshotPlan, user: str) -> Result:
-        """Raises CrateError."""
+        """Execute a repository or snapshot statement as ``user``. Raises CrateError."""
         match plan:
             case PutRepositoryPlan():
                 return await self._statements.put_repository(plan)
@@ -81,5 +81,8 @@ class SnapshotService:
                 return await self._statements.restore_snapshot(plan, user)
 
     def heads(self, repository: str) -> Iterator[tuple[str, SnapshotHead | CrateError]]:
-        """The snapshots of a repository, for the system tables. On a worker thread; raises RepositoryFailed."""
+        """Return the snapshots of a repository for the system tables, each with its head or the error from reading it.
+
+        Call on a worker thread. Raises RepositoryFailed.
+        """
         return self._repositories.named(repository).heads()

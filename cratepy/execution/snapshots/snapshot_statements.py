@@ -1,7 +1,8 @@
-"""Statements on repositories and snapshots, on the node that hears them.
+"""Executes repository and snapshot statements on the handler node.
 
-In: their plans. Out: Results. What a statement can refuse is refused before the cluster state changes: names that are taken, places that nodes
-cannot use, tables that a snapshot does not have. Snapshots and restores then run without the statement, which may wait for them.
+A statement is validated before the cluster state changes: it fails on names that are taken, locations that nodes cannot
+use, and tables that the snapshot lacks. Snapshots and restores then run independently of the statement, which may wait
+for them.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ logger = logging.getLogger(__name__)
 
 
 class SnapshotStatements:
-    """See the module."""
+    """Executes CREATE and ALTER REPOSITORY, and CREATE, DROP and RESTORE SNAPSHOT."""
 
     def __init__(
         self, *, cluster: ClusterService, repositories: Repositories, verifier: Verifier, clock: Clock
@@ -51,7 +52,10 @@ class SnapshotStatements:
         self._clock = clock
 
     async def put_repository(self, plan: PutRepositoryPlan) -> Result:
-        """CREATE or ALTER REPOSITORY. Raises RepositoryAlreadyExists, RepositoryFailed, RepositoryUnverified, RepositoryInUse."""
+        """Execute CREATE or ALTER REPOSITORY, after verifying that all nodes can use the repository.
+
+        Raises RepositoryAlreadyExists, RepositoryFailed, RepositoryUnverified or RepositoryInUse.
+        """
         repository = plan.repository
         if plan.replaced is None and repository.name in self._cluster.state.repositories:
             raise RepositoryAlreadyExists(f"Repository '{repository.name}' already exists")
@@ -62,7 +66,11 @@ class SnapshotStatements:
         return Result(rowcount=1, warnings=tuple(f'Setting "{name}" has no effect in this version' for name in unused))
 
     async def create_snapshot(self, plan: CreateSnapshotPlan) -> Result:
-        """Raises SnapshotAlreadyExists, RepositoryFailed; SnapshotFailed if it was waited for and holds nothing."""
+        """Start a snapshot, and wait for it if the statement asks for that.
+
+        Raises SnapshotAlreadyExists or RepositoryFailed. Raises SnapshotFailed if the awaited snapshot failed entirely
+        or was aborted.
+        """
         library = await self._library(plan.repository)
         if await self._repositories.ask(library.head_keys_named, plan.name):
             raise SnapshotAlreadyExists(
@@ -97,7 +105,10 @@ class SnapshotStatements:
         return await self._cluster.wait_for(has_ended, timeout_s=float("inf"))
 
     async def drop_snapshot(self, plan: DropSnapshotPlan) -> Result:
-        """Raises SnapshotUnknown, RepositoryFailed; RepositoryInUse while it is restored."""
+        """Delete a snapshot, or abort it if it is still running.
+
+        Raises SnapshotUnknown or RepositoryFailed, and RepositoryInUse while the snapshot is being restored.
+        """
         state = self._cluster.state
         running = running_snapshot(state, plan.repository, plan.name)
         if running is not None:
@@ -121,19 +132,26 @@ class SnapshotStatements:
         if keys:
             cleaned = await self._repositories.ask(self._drop, library, keys)
             if cleaned.hindrance:
-                logger.info("repository [%s] is cleaned later: %s", plan.repository, cleaned.hindrance)
+                logger.info("the cleanup of repository [%s] is postponed: %s", plan.repository, cleaned.hindrance)
         for snapshot_id in failed:
             await self._cluster.submit(EndSnapshot(id=snapshot_id, state="ABORTED", ended_ms=self._clock.wall_ms()))
         return Result(rowcount=1)
 
     def _drop(self, library: SnapshotLibrary, keys: list[str]) -> Cleaned:
-        """First the heads: from then on the snapshot is gone, whatever happens."""
+        """Delete a snapshot's head objects and then the files that are no longer referenced.
+
+        The heads go first, so that the snapshot is gone even if the cleanup fails.
+        """
         library.store.delete(keys)
         library.write_index()
         return clean(library, id=self._clock.new_id(), clock=self._clock)
 
     async def restore_snapshot(self, plan: RestoreSnapshotPlan, user: str) -> Result:
-        """Raises RestoreFailed, ResourceUnknown, RelationAlreadyExists and their like; then nothing was made."""
+        """Start a restore, and wait for it if the statement asks for that.
+
+        Raises RestoreFailed, ResourceUnknown, RelationAlreadyExists or a similar error, in which case nothing was
+        created.
+        """
         library = await self._library(plan.repository)
         key, head = await self._repositories.ask(self._newest, library, plan)
         contents = await self._repositories.ask(library.contents, head)
@@ -154,6 +172,7 @@ class SnapshotStatements:
 
     @staticmethod
     def _newest(library: SnapshotLibrary, plan: RestoreSnapshotPlan) -> tuple[str, SnapshotHead]:
+        """Return the key and head of the latest snapshot with the requested name."""
         found = [(key, library.head(key)) for key in library.head_keys_named(plan.name)]
         if not found:
             raise RestoredSnapshotUnknown(f"[{plan.repository}:{plan.name}] snapshot does not exist")

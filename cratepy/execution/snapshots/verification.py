@@ -1,7 +1,7 @@
-"""Whether all nodes can use a repository, before the cluster has it.
+"""Verifies that all nodes can use a repository before it is added to the cluster state.
 
-The node that is asked writes an object, and the others look for it: a directory that is not the same disk on all nodes is found out at
-once, and not when a snapshot turns out to lie on three machines.
+The handler node writes a test object and the other nodes look for it. A directory that is not shared between the nodes
+is thus detected immediately, and not after a snapshot has been scattered over three machines.
 """
 
 from __future__ import annotations
@@ -26,14 +26,17 @@ _FOLDER = "claims"
 
 
 class VerifyRepository(msgspec.Struct, frozen=True):
-    """``proof`` is the name of an object that the node has to find; empty for one that only is read."""
+    """A request to check access to a repository.
+
+    ``proof`` names the test object to find, and is empty for a read-only repository.
+    """
 
     repository: Repository
     proof: str
 
 
 class Verifier:
-    """See the module."""
+    """Verifies repositories, and handles the verification requests of other nodes."""
 
     def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
         self._cluster = cluster
@@ -44,7 +47,9 @@ class Verifier:
         self._cluster.transport.register(VERIFY_ACTION, VerifyRepository, self._on_verify)
 
     async def verify(self, repository: Repository) -> None:
-        """Raises RepositoryFailed if this node cannot use it, RepositoryUnverified if others cannot."""
+        """Raise RepositoryFailed if this node cannot use the repository, or RepositoryUnverified if
+        other nodes cannot.
+        """
         proof = "" if repository.is_read_only else f"{_FOLDER}/proof-{self._clock.new_id()}"
         await self._repositories.ask(self._begin, repository, proof)
         try:
@@ -55,6 +60,7 @@ class Verifier:
                     await self._repositories.ask(self._end, repository, proof)
 
     def _begin(self, repository: Repository, proof: str) -> None:
+        """Write the test object. For a read-only repository, list its snapshots instead."""
         library = self._repositories.open(repository)
         if proof:
             library.store.put(proof, [b"proof"], len(b"proof"))
@@ -89,6 +95,7 @@ class Verifier:
         await self._repositories.ask(self._look, request)
 
     def _look(self, request: VerifyRepository) -> None:
+        """Raise a CrateError unless this node can read the test object, or can list a read-only repository."""
         library = self._repositories.open(request.repository)
         if not request.proof:
             library.head_keys()

@@ -1,8 +1,8 @@
-"""Nodes that are much busier than the others: searches read other copies, where there are any.
+"""Finds the nodes that are much busier than the others, so that queries can read other copies where possible.
 
-In: once a round how busy this node was, and what the others tell of themselves. Out: ``nodes``, the same for a while: plans are made
-again when it changes, and who asks twice shall read the same copies. Loads are percentages, averaged over some rounds. A node tells
-its own only when it is another one than it told before, and seldom.
+A load is a percentage, averaged over several rounds. A node publishes its load rarely, and only when it has changed.
+The set of busy nodes is kept stable for a while, because a change invalidates plans and repeated queries should read
+the same copies.
 """
 
 from __future__ import annotations
@@ -15,20 +15,24 @@ import trio
 
 from cratepy import machine
 
-#: The share of the newest round in the average: a load that stays is known after about twice its inverse.
+#: The weight of the newest round in the moving average. A steady load is known after about 2 / weight rounds.
 _NEWEST: Final = 0.1
-#: A load is told again when it has changed by so much, and so many rounds have passed.
+#: A load is published again once it has changed by this many points and this many rounds have passed.
 _TOLD_CHANGE: Final = 15
 _TOLD_ROUNDS: Final = 10
-#: A node is much busier than the others when its load is so much above theirs, and stays so until it is less than that above.
+#: A node becomes busy when its load is the first margin above the median, and stays busy until it is less than the
+#: second above.
 _MUCH: Final = 40
 _STILL_MUCH: Final = 20
-#: Rounds for which ``nodes`` stays as it is after a change.
+#: The number of rounds for which ``nodes`` stays unchanged after a change.
 _KEPT_ROUNDS: Final = 30
 
 
 def much_busier(loads: Mapping[str, int], before: Set[str]) -> frozenset[str]:
-    """Nodes whose load is far above that of the middle one. ``before``: those that were so until now."""
+    """Return the nodes whose load is far above the median.
+
+    The nodes in ``before`` were busy until now and have a lower threshold.
+    """
     middle = statistics.median_low(loads.values()) if loads else 0
     return frozenset(
         node_id for node_id, load in loads.items() if load - middle >= (_STILL_MUCH if node_id in before else _MUCH)
@@ -36,12 +40,15 @@ def much_busier(loads: Mapping[str, int], before: Set[str]) -> frozenset[str]:
 
 
 class BusyNodes:
-    """See the module. On the event loop; ``nodes`` may be read by any thread."""
+    """The loads of all nodes and the resulting set of busy ``nodes``.
+
+    Use on the event loop; any thread may read ``nodes``.
+    """
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
         self._average = 0.0
-        #: The loads that nodes have told, this one included.
+        #: The published load of each node, including this one.
         self._loads = {node_id: 0}
         self._told_rounds = 0
         self._kept_rounds = _KEPT_ROUNDS
@@ -49,11 +56,14 @@ class BusyNodes:
 
     @property
     def own_load(self) -> int:
-        """What this node has told of itself."""
+        """The load that this node last published."""
         return self._loads[self._node_id]
 
     def note_own(self, share: float) -> bool:
-        """Once a round: the share of it in which this node was busy. Whether there is another ``own_load`` to tell."""
+        """Record the fraction of the last round in which this node was busy.
+
+        Return True if there is a new ``own_load`` to publish.
+        """
         self._average += _NEWEST * (share - self._average)
         self._told_rounds += 1
         load = round(100 * self._average)
@@ -67,11 +77,11 @@ class BusyNodes:
         self._loads[node_id] = load
 
     def forget(self, node_id: str) -> None:
-        """The node is gone."""
+        """Discard the load of a node that has left."""
         self._loads.pop(node_id, None)
 
     def decide(self) -> bool:
-        """Once a round: whether ``nodes`` has changed."""
+        """Recompute the set of busy nodes and return True if it changed. Call once per round."""
         self._kept_rounds += 1
         busy = much_busier(self._loads, self.nodes) if self._kept_rounds >= _KEPT_ROUNDS else self.nodes
         if busy == self.nodes:
@@ -82,9 +92,9 @@ class BusyNodes:
 
 
 class LoadMeter:
-    """How busy this process is: who asks it something waits for its event loop, or for its processors.
+    """Measures how busy this process is, which means how long requests wait for its event loop or its processors.
 
-    The event loop runs Python on one thread, so a node may be as busy as it can be on a machine that is nearly idle.
+    The event loop runs Python on one thread, so a node can be saturated on a machine that is nearly idle.
     """
 
     def __init__(self) -> None:
@@ -92,7 +102,10 @@ class LoadMeter:
         self._processors = machine.processors()
 
     def share(self, planned_s: float) -> float:
-        """The busy share of the time since the last call, which was to take ``planned_s``. On the event loop."""
+        """Return the fraction of the time since the last call in which the process was busy. Call on the event loop.
+
+        ``planned_s`` is the intended interval between calls; time beyond it counts as busy.
+        """
         last, self._last = self._last, (trio.current_time(), *machine.processor_seconds())
         passed_s, loop_s, process_s = (now - before for now, before in zip(self._last, last, strict=True))
         if passed_s <= 0:

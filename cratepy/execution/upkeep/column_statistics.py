@@ -1,6 +1,8 @@
-"""Statistics of columns, out of what segments say of their blocks: no row is read, and they are as new as the last refresh.
+"""Estimates column statistics from the block metadata of segments. No row is read, and the result is as of the last
+refresh.
 
-Rows are spread by hash, so the shards of this node are a sample of the table. A node without any knows nothing.
+Rows are distributed by hash, so this node's shards are a sample of the table. A node without shards of a table has no
+statistics for it.
 """
 
 from __future__ import annotations
@@ -21,12 +23,17 @@ from cratepy.storage.sketches import distinct_count
 
 _T = TypeVar("_T")
 _FLAGS: Final = 4
-#: A sketch that counts this share of all there can be says that all are there: two standard errors.
+#: A sketch estimate above this fraction of the maximum possible is treated as the maximum. The margin is two standard
+#: errors.
 _SURE: Final = 0.87
 
 
 def column_statistics(shards: Sequence[Shard], source: str, table_rows: int | None = None) -> ColumnStatistics | None:
-    """``table_rows``: of all nodes, if they are known."""
+    """Estimate the min/max, null fraction, distinct count and stored size of the column ``source``. Return None if no
+    sampled block has it.
+
+    ``table_rows`` is the table's row count across all nodes, if known.
+    """
     all_segments = [segment for shard in _sample(shards) for segment in shard.segments()]
     blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])
     pieces = [(piece, block.row_count) for block in blocks if (piece := block.described(source))]
@@ -53,7 +60,12 @@ def column_statistics(shards: Sequence[Shard], source: str, table_rows: int | No
 
 
 def _sketched(segments: Sequence[Segment], source: str, table_rows: int) -> float | None:
-    """By the sketches, if most blocks have one. Rows that were not looked at bring the more new values, the fewer repeat in the others."""
+    """Estimate the column's distinct count from the sketches. Return None unless most sampled rows are in blocks with a
+    sketch.
+
+    The count is extrapolated to the whole table: the fewer repeats the sample has, the more new values the other rows
+    add. A column that looks unique gets infinity.
+    """
     blocks = _sample(
         [block for segment in segments for block in _sample(segment.blocks, limits.SKETCHES_MAX)], limits.SKETCHES_MAX
     )
@@ -67,14 +79,19 @@ def _sketched(segments: Sequence[Segment], source: str, table_rows: int) -> floa
 
 
 def _distinct(piece: Piece, values: int) -> float:
-    """Without sketches. A dictionary that is short for its block has nearly all values of the column; a long one has few of them."""
+    """Estimate the column's distinct count from one column chunk without a sketch. Infinity means that it is large or
+    unknown.
+
+    A dictionary that is short relative to its block holds nearly all of the column's values, and a long one holds few
+    of them.
+    """
     if (
         isinstance(piece.minimum, str)
         and isinstance(piece.maximum, str)
         and piece.encoding is Encoding.PLAIN
         and (piece.width, piece.step) == (0, 1)
     ):
-        # Single letters are smaller without a dictionary. They are flags, of which there are few.
+        # Single characters are stored without a dictionary, which is smaller. They are usually flags with few values.
         return min(_FLAGS, ord(piece.maximum) - ord(piece.minimum) + 1)
     if piece.encoding is not Encoding.DICTIONARY or piece.count >= values:
         return math.inf
@@ -82,5 +99,5 @@ def _distinct(piece: Piece, values: int) -> float:
 
 
 def _sample(items: Sequence[_T], count: int = limits.STATISTICS_SAMPLE) -> Sequence[_T]:
-    """Evenly spaced, with the first and the last."""
+    """Return at most ``count`` evenly spaced items, including the first and the last."""
     return items if len(items) <= count else [items[i * (len(items) - 1) // (count - 1)] for i in range(count)]

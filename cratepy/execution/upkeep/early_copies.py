@@ -1,12 +1,12 @@
-"""Copies of new tables that are opened while the cluster state that makes the table is not committed yet.
+"""Tracks the shard copies of new tables that are opened speculatively, before the cluster state that creates the table
+is committed.
 
-In: tables of states that this node has been sent and writes down just now, and the outcomes of opening their copies. Out: what to open,
-and in the end whether the table came to be (then the outcomes count) or not (then its files go). A module of its own because here
-alone something is made for a table that nobody can see: making a copy's files durable takes as long as the publication
-of the state, and now takes place meanwhile.
+Making a new copy's files durable takes as long as publishing the state, so the two overlap. If the table is committed,
+the results of opening its copies are used. Otherwise its files are deleted. This is the only place that creates
+something for a table that is not visible yet.
 
-Only copies without any data are opened early. Whether a table came to be is known as soon as a state of the same version
-or a later one is applied: committed states are one line, so either it has the table or none before it had.
+Only copies without any data are opened early. A table's fate is known as soon as a state of the same or a later version
+is applied: committed states form a single sequence, so either that state has the table or no earlier one had it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from cratepy.records import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assignment:
-    """A copy that the state puts on this node."""
+    """A shard copy that the cluster state assigns to this node."""
 
     table_uuid: str
     shard: int
@@ -32,14 +32,19 @@ class Assignment:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Of an attempt to open a copy: with which definition (None: it is not wanted any more), and why it failed if it did."""
+    """The result of an attempt to open a copy: the definition that was used (None if the copy is no longer wanted), and
+    the reason if it failed.
+    """
 
     definition: TableDefinition | None
     failure: str | None = None
 
 
 def assignments(table: TableState, node_id: str) -> list[Assignment]:
-    """The primaries of a table that this node has to open, in the order of shards; replicas are opened when theirs speaks to them."""
+    """Return the table's initializing primaries on this node, in shard order.
+
+    Replicas are opened later, when their primary contacts them.
+    """
     return [
         Assignment(
             table_uuid=table.definition.uuid,
@@ -56,7 +61,7 @@ def assignments(table: TableState, node_id: str) -> list[Assignment]:
 
 @dataclass(slots=True)
 class _Early:
-    """A table that may come to be."""
+    """A table whose creation is not committed yet, with the results of opening its copies."""
 
     definition: TableDefinition
     version: int
@@ -65,24 +70,31 @@ class _Early:
 
 
 class EarlyCopies:
-    """See the module. On the event loop, but for ``definition``."""
+    """The uncommitted tables whose copies are being opened.
+
+    Use on the event loop, except for :meth:`get_definition`.
+    """
 
     def __init__(self) -> None:
         self._tables: dict[str, _Early] = {}
-        #: Tables that did not come to be, until their files are gone.
+        #: Tables that were never committed, until their files are deleted.
         self._going: set[str] = set()
 
     def __contains__(self, table_uuid: str) -> bool:
-        """Whether nobody else may open or remove copies of the table."""
+        """Return True if the table is tracked here, in which case no other code may open or remove its copies."""
         return table_uuid in self._tables or table_uuid in self._going
 
     def definition(self, table_uuid: str) -> TableDefinition | None:
-        """Any thread."""
+        """Return the definition of an uncommitted table, or None. Thread-safe."""
         early = self._tables.get(table_uuid)
         return None if early is None else early.definition
 
     def announce(self, table: TableState, definition: TableDefinition, version: int, node_id: str) -> list[Assignment]:
-        """What to open of a table that the state of this version makes; ``definition``: its full one."""
+        """Start tracking a table that the uncommitted state ``version`` creates, and return the copies to open early.
+
+        ``definition`` is the table's full definition. The list is empty if the table is already tracked or its copies
+        start with data.
+        """
         uuid = table.definition.uuid
         wanted = assignments(table, node_id)
         is_empty = definition.restored_from is None and not any(assignment.must_exist for assignment in wanted)
@@ -92,7 +104,7 @@ class EarlyCopies:
         return wanted
 
     def keep(self, assignment: Assignment, outcome: Outcome) -> bool:
-        """Take the outcome of an early copy; False if it is none."""
+        """Store the result of opening a copy of an uncommitted table. Return False if the table is not tracked here."""
         early = self._tables.get(assignment.table_uuid)
         if early is None:
             return False
@@ -100,7 +112,10 @@ class EarlyCopies:
         return True
 
     def came(self, version: int, tables: Mapping[str, object]) -> list[tuple[Assignment, Outcome]]:
-        """The outcomes of tables that came to be. ``version`` and ``tables`` of the state that is visible."""
+        """Stop tracking the tables that were committed, and return the results of opening their copies.
+
+        The arguments describe the applied cluster state.
+        """
         return [
             opened
             for uuid in self._settled(version, lambda uuid: uuid in tables)
@@ -108,16 +123,22 @@ class EarlyCopies:
         ]
 
     def went(self, version: int, tables: Mapping[str, object]) -> list[tuple[str, list[Assignment]]]:
-        """Tables that did not come to be, and what was opened; they are kept from others until ``forget``."""
+        """Return the tables that were never committed, with their opened copies.
+
+        They stay reserved until :meth:`forget` is called.
+        """
         gone = self._settled(version, lambda uuid: uuid not in tables)
         self._going.update(gone)
         return [(uuid, [assignment for assignment, _ in self._tables.pop(uuid).outcomes]) for uuid in gone]
 
     def forget(self, table_uuid: str) -> None:
-        """Its files are gone."""
+        """Release an abandoned table once its files are deleted."""
         self._going.discard(table_uuid)
 
     def _settled(self, version: int, is_such: Callable[[str], bool]) -> list[str]:
+        """Return the tables that match the predicate, have no copy still being opened, and whose fate is known at
+        ``version``.
+        """
         return [
             uuid
             for uuid, early in self._tables.items()

@@ -1,4 +1,6 @@
-"""Builds the indexes of columns that scans have ordered, one block at a time on one thread, so that no query waits for a sort."""
+"""Builds the column indexes that scans have requested, one block at a time on one thread, so that no query waits for a
+sort.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +16,12 @@ logger = logging.getLogger(__name__)
 
 
 async def build_ordered_indexes(indexes: ColumnCache) -> None:
-    """Until cancelled."""
+    """Build the indexes that are queued in the cache, until cancelled."""
     token, own_thread = trio.lowlevel.current_trio_token(), trio.CapacityLimiter(1)
     ordered = trio.Event()
 
     def wake() -> None:
-        # A scan that was abandoned may outlast the node.
+        # An abandoned scan may outlive the node's event loop.
         with contextlib.suppress(trio.RunFinishedError):
             token.run_sync_soon(lambda: ordered.set())
 
@@ -30,4 +32,4 @@ async def build_ordered_indexes(indexes: ColumnCache) -> None:
             if not await trio.to_thread.run_sync(indexes.fill_order, limiter=own_thread):
                 await ordered.wait()
         except ShardFailed as error:
-            logger.debug("no index of a block whose copy has failed: %s", error)
+            logger.debug("skipped building an index for a block of a failed shard copy: %s", error)

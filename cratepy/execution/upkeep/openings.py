@@ -1,10 +1,8 @@
-"""Copies that wait to be opened, opened by a few threads.
+"""Provides a queue of shard copies that a few worker threads open.
 
-In: what is to be opened, on the event loop; a function that opens one, called on threads. Out: the outcomes, in the
-order in which they come. A module of its own because a thousand copies are not a thousand jobs for a thread: each would cost the
-event loop two hand-overs, while a thread that takes the next copy by itself costs it one wake-up for many. A copy that takes long
-holds up nothing but its thread. The threads are more than processors, because opening a copy is mostly waiting for the disk's
-syncs, and disks do several at once.
+Each thread takes the next copy by itself. One thread job per copy would cost the event loop two hand-offs each, while
+this costs one wake-up for many copies. A slow copy blocks only its own thread. There are more threads than processors,
+because opening a copy mostly waits for fsyncs, and disks handle several at once.
 """
 
 from __future__ import annotations
@@ -23,7 +21,11 @@ R = TypeVar("R")
 
 
 class Openings(Generic[T, R]):
-    """``open_one`` is called on threads of their own and does not raise; ``on_outcome`` on the event loop, when there are outcomes."""
+    """A queue of copies to open, with the results in order of completion.
+
+    ``open_one`` is called on worker threads and must not raise. ``on_outcome`` is called on the event loop when results
+    are available.
+    """
 
     def __init__(self, *, workers: Workers, open_one: Callable[[T], R], on_outcome: Callable[[], None]) -> None:
         self._workers = workers
@@ -32,11 +34,11 @@ class Openings(Generic[T, R]):
         self._waiting: deque[T] = deque()
         self._outcomes: deque[tuple[T, R]] = deque()
         self._threads = 0
-        #: Copies whose outcome was not taken yet.
+        #: The number of copies whose result has not been taken yet.
         self.pending = 0
 
     def add(self, copies: Iterable[T], nursery: trio.Nursery) -> None:
-        """Open them, by tasks of this nursery."""
+        """Queue copies to be opened, and start more worker tasks in ``nursery`` if the limit allows."""
         added = list(copies)
         self.pending += len(added)
         self._waiting.extend(added)
@@ -45,7 +47,7 @@ class Openings(Generic[T, R]):
             nursery.start_soon(self._run)
 
     def take(self) -> list[tuple[T, R]]:
-        """The outcomes there are, each once."""
+        """Remove and return the results that are available."""
         taken = []
         while self._outcomes:
             taken.append(self._outcomes.popleft())
@@ -54,7 +56,7 @@ class Openings(Generic[T, R]):
 
     async def _run(self) -> None:
         try:
-            # What was added after the thread had seen the end of the queue is for the next round.
+            # A copy added after the thread saw an empty queue is handled by the next iteration.
             while self._waiting:
                 await self._workers.open(self._open_waiting, trio.lowlevel.current_trio_token())
         finally:

@@ -1,18 +1,18 @@
-"""The background work of open shards: refresh, flush, sync and merge what was written.
+"""Schedules the background work of open shards: refresh, flush, translog sync and merge.
 
-In: the open shards and their tables' settings. Out: calls of ``Shard.refresh``, ``flush`` and ``merge`` on worker
-threads, and of the store's committer. What is due when is pure (:class:`Schedule`); a node where nothing is written only
-looks, once a second, in memory. CrateDB's rules (docs: general/refresh, sql/statements/create-table "WITH"):
+:class:`Schedule` decides what is due, without I/O. :class:`Refresher` runs the work on worker threads and through the
+store's committer. A node without writes only does an in-memory check once a second. The rules are CrateDB's (docs:
+general/refresh, sql/statements/create-table "WITH"):
 
-* ``refresh_interval`` (1,000 ms): refresh that often if something was written since; 0 and below: never. If the table
-  does not set it, a shard nobody searched for ``limits.SEARCH_IDLE_S`` is left alone; the next search refreshes it first.
-  Replicas are refreshed when their primary was, so that searches see the same wherever they read.
-* ``translog.flush_threshold_size`` (512 MB): flush above it, even where refreshing is off. A shard nobody wrote to for
-  ``limits.SHARD_INACTIVE_S`` is flushed, so that a restart has little to replay; one whose write found the disk full, so
-  that the log's space is free.
-* ``translog.sync_interval`` (5 s): what was written with ``translog.durability`` ASYNC is made durable that often.
-* Merges run in two lanes of one thread each: small ones as they come, big ones one at a time and throttled to
-  ``limits.MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer.
+- ``refresh_interval`` (1,000 ms): refresh this often if something was written; 0 or less means never. If the table does
+  not set it, a shard that was not searched for ``limits.SEARCH_IDLE_S`` is left alone, and the next search refreshes it
+  first. Replicas are refreshed when their primary was, so that queries see the same rows on every copy.
+- ``translog.flush_threshold_size`` (512 MB): flush above this size, even if refreshing is off. A shard without writes
+  for ``limits.SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
+  full is flushed to free its translog's space.
+- ``translog.sync_interval`` (5 s): writes with ``translog.durability`` ASYNC are made durable this often.
+- Small and large merges have one thread each. Small merges run as they come. Large ones run one at a time and are
+  throttled to ``limits.MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ logger = logging.getLogger(__name__)
 
 _DURATION: Final = re.compile(r"(-?\d+(?:\.\d+)?)\s*(ms|s|m|h|d)?")
 _UNIT_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-#: The loop looks this often, and never less often.
+#: The shortest and the longest interval between two checks.
 _TICK_S_MIN: Final = 0.05
 _TICK_S_MAX: Final = 1.0
-#: A replica that is searched and written to is looked at so often: it is refreshed when its primary was.
+#: The check interval for a replica that is being searched and written to, which is refreshed when its primary was.
 _FOLLOWER_TICK_S: Final = 0.2
 
 
 def duration_ms(settings: Mapping[str, SettingValue], name: str, default: float) -> float:
-    """A table's setting in milliseconds."""
+    """Return a table's duration setting in milliseconds, or ``default`` if it is missing or malformed."""
     value = settings.get(name)
     if isinstance(value, int | float):
         return value
@@ -59,13 +59,13 @@ def duration_ms(settings: Mapping[str, SettingValue], name: str, default: float)
 
 
 def refresh_interval_ms(settings: Mapping[str, SettingValue]) -> float:
-    """The table's ``refresh_interval`` in milliseconds; not positive is off."""
+    """Return the table's ``refresh_interval`` in milliseconds. Zero or less means that periodic refresh is off."""
     return duration_ms(settings, "refresh_interval", limits.REFRESH_INTERVAL_MS)
 
 
 @dataclass(slots=True)
 class Due:
-    """What shards need now."""
+    """The shards that need each kind of background work now."""
 
     refresh: list[Shard] = field(default_factory=list)
     flush: list[Shard] = field(default_factory=list)
@@ -75,23 +75,28 @@ class Due:
 
 @dataclass(slots=True)
 class _Seen:
+    """The schedule's timestamps and last observed translog position for one shard."""
+
     refreshed_at: float
     synced_at: float
     written_at: float
     position: int
-    #: Nothing is left to do before the next write, or the next version of the definition.
+    #: True if there is nothing to do until the next write or the next version of the table definition.
     is_settled: bool = False
     version: int = 0
 
 
 class Schedule:
-    """What is due when. Pure: it knows shards by what they say and when it has seen them."""
+    """Decides which background work is due.
+
+    It does no I/O, and uses only the shards' properties and its own timestamps.
+    """
 
     def __init__(self) -> None:
         self._seen: dict[int, _Seen] = {}
 
     def look(self, shards: Iterable[Shard], now: float) -> tuple[Due, float]:
-        """What is due, and in how many seconds to look again."""
+        """Return the work that is due, and the number of seconds until the next check."""
         due = Due()
         wait_s = _TICK_S_MAX
         known, self._seen = self._seen, {}
@@ -101,7 +106,7 @@ class Schedule:
             seen = known.get(id(shard)) or _Seen(now, now, now, shard.position)
             self._seen[id(shard)] = seen
             if seen.is_settled and shard.position == seen.position and shard.definition.version == seen.version:
-                continue  # so a thousand shards that nobody writes to cost a millisecond a second
+                continue  # a thousand idle shards cost one millisecond per second
             wait_s = min(wait_s, self._look_at(shard, seen, now, due))
             seen.version = shard.definition.version
             seen.is_settled = (
@@ -113,6 +118,7 @@ class Schedule:
         return due, max(wait_s, _TICK_S_MIN)
 
     def _look_at(self, shard: Shard, seen: _Seen, now: float, due: Due) -> float:
+        """Add the shard to the lists of ``due`` that apply, and return the seconds until it should be checked again."""
         settings = shard.definition.settings
         if shard.position != seen.position:
             seen.position, seen.written_at = shard.position, now
@@ -145,7 +151,10 @@ class Schedule:
 
 
 class Refresher:
-    """Runs the loop of one node. ``on_failed`` hears of every shard found failed, again and again."""
+    """The loop that runs a node's background shard work.
+
+    ``on_failed`` is called for every failed shard in every round.
+    """
 
     def __init__(
         self, *, store: ShardStore, workers: Workers, clock: Clock, on_failed: Callable[[Shard], None]
@@ -154,7 +163,8 @@ class Refresher:
         self._workers = workers
         self._clock = clock
         self._on_failed = on_failed
-        #: By (what, shard): a long flush or merge holds nothing else up, and is not begun twice.
+        #: The running jobs by (kind, shard), so that a long flush or merge blocks nothing else and is not started
+        #: twice.
         self._running: set[tuple[str, int]] = set()
         self._small_merges = trio.CapacityLimiter(1)
         self._big_merges = trio.CapacityLimiter(1)
@@ -190,15 +200,16 @@ class Refresher:
             logger.warning("the disk is too slow to sync shard [%s][%d]", shard.definition.name, shard.shard)
 
     async def _guarded(self, what: Callable[..., object], key: tuple[str, int], shard: Shard) -> None:
+        """Run one background job on a shard, and log its errors instead of raising them."""
         try:
             await what(shard)  # type: ignore[misc]
         except DiskFull as error:
             logger.warning("%s", error.message)
         except CopiesBehind as error:
-            logger.info("[%s][%d] is refreshed later: %s", shard.definition.name, shard.shard, error.message)
+            logger.info("the refresh of [%s][%d] is postponed: %s", shard.definition.name, shard.shard, error.message)
         except Exception as error:
-            # The shard has noted its failure and refuses everything from now on, the next round tells the master; or
-            # it has put the work off. Either way the others go on.
+            # Either the shard has marked itself failed, rejects everything and is reported to the master in the next
+            # round, or it has deferred the work. The other shards continue in both cases.
             if not shard.is_closed:
                 name = shard.definition.name
                 logger.error("background work on shard [%s][%d] failed", name, shard.shard, exc_info=error)
@@ -217,7 +228,7 @@ class Refresher:
         def merge() -> bool:
             return shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX)
 
-        # A result may be joined with others at once.
+        # The merged segment may immediately qualify for another merge.
         while await trio.to_thread.run_sync(merge, limiter=self._small_merges):
             continue
 
@@ -235,16 +246,19 @@ class Refresher:
             return shard.merge(bytes_min=limits.MERGE_SMALL_BYTES_MAX, pause=pause)
 
         if await trio.to_thread.run_sync(merge, limiter=self._big_merges):
-            # The files it replaced stay until a manifest does without them.
+            # The replaced files stay on disk until a new manifest omits them.
             await self._workers.files(shard.flush)
 
 
 def _ignore(failure: BaseException | None) -> None:
-    """A failure is the shard's, and seen in the next round."""
+    """Ignore the result of a sync. The shard records a failure itself, and the next round detects it."""
 
 
 async def wake(shard: Shard) -> None:
-    """Before a search on the event loop: a shard that nobody searched for a while is refreshed first."""
+    """Prepare a shard for a query: record the activity, and refresh the shard first if it is search-idle.
+
+    Call on the event loop.
+    """
     if shard.is_search_idle:
         await trio.to_thread.run_sync(shard.wake)
     else:

@@ -1,13 +1,13 @@
-"""How many rows tables have, as far as this node has heard: what the planner's choice of broadcast or partition rests on.
+"""Shares approximate row counts and loads between nodes. The planner uses the counts to choose between broadcast and
+partitioned joins.
 
-In: the row counts of the open shards of every node, and its load. Out: a mapping (table uuid → rows), the nodes that are much busier than
-the others (:mod:`cratepy.execution.upkeep.busy_nodes`), and ``version``, which grows when a count has left its order of magnitude or other nodes
-are busy, so that plans made before may be made again. Nodes tell each other: once
-a second each sends the tables whose count has changed markedly, and everything to a node it has just connected to. A
-count is a guess that decides where rows travel, never what is answered; it may be seconds old, or missing.
+Once a second, each node sends the counts that have changed significantly. A newly connected node receives all of them.
+A node reports (rows, shards) for the copies it holds, and the total is scaled to all shards of the table. So replicas
+are not counted twice, and a node that has not reported yet is assumed to be like the others.
 
-A node reports (rows, shards) of the copies it holds; the total is scaled to all shards of the table, so that replicas count
-once and a node that has not reported yet is taken to be like the others.
+``version`` increases when a count changes by an order of magnitude or the set of busy nodes
+(:mod:`cratepy.execution.upkeep.busy_nodes`) changes, so that cached plans are compiled again. A count may be seconds
+old or missing. It only affects where rows are sent, never the result of a query.
 """
 
 from __future__ import annotations
@@ -29,28 +29,34 @@ if TYPE_CHECKING:
 
 COUNTS: Final = "rows/counts"
 _INTERVAL_S: Final = 1.0
-#: A count is told again when it has changed by more than this share of itself …
+#: A count is sent again when it has changed by more than this fraction.
 _TOLD_CHANGE: Final = 0.1
-#: … and plans are made again when it is that many times more or less than the one they were made with.
+#: Plans are invalidated when a count differs by this factor from the one they were made with.
 _MAGNITUDE: Final = 4
-#: Differences among so few rows change no plan.
+#: Differences below this many rows do not change a plan.
 _FEW_ROWS: Final = 1_000
 
-#: table uuid → (rows, shards they are in)
+#: Table uuid → (rows, number of shard copies that hold them).
 Counts = dict[str, tuple[int, int]]
 
 
 class TellCounts(msgspec.Struct, frozen=True):
-    """The sender's copies. ``is_whole`` replaces all it said before; shards = 0: it holds none of the table any more."""
+    """The row counts of the sender's copies.
+
+    If ``is_whole`` is set they replace all earlier ones. A count with 0 shards means that the sender no longer holds
+    the table.
+    """
 
     counts: Counts
     is_whole: bool
-    #: How busy the sender is, in percent; None: as it said before. Earlier versions do not say it.
+    #: The sender's load in percent, or None if it is unchanged. Earlier versions do not send it.
     load: int | None = None
 
 
 class _Looked(Mapping[str, int]):
-    """Totals computed when they are looked up: a statement asks for few of many tables."""
+    """A mapping from table uuid to row count that computes each total on lookup, because a statement needs few of the
+    tables.
+    """
 
     def __init__(self, total: Callable[[str], int | None], told: Mapping[str, Counts]) -> None:
         self._total = total
@@ -70,7 +76,10 @@ class _Looked(Mapping[str, int]):
 
 
 class RowCounts:
-    """The counts of one node. Read by any thread (statements are compiled on several), changed on the event loop only."""
+    """One node's view of the cluster's row counts.
+
+    Any thread may read it (statements compile on several); only the event loop changes it.
+    """
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
         self._cluster = cluster
@@ -78,22 +87,24 @@ class RowCounts:
         self._told: dict[str, Counts] = {}
         self._sent: Counts = {}
         self._unheard: set[str] = set()
-        #: What plans were made with; None: the count was not known.
+        #: The counts that cached plans were made with. None means that the count was unknown.
         self._planned: dict[str, int | None] = {}
-        #: Totals of partitioned tables, summed anew after each count.
+        #: The cached totals of partitioned tables, cleared after each round.
         self._partitioned: dict[str, int | None] = {}
         self._busy = BusyNodes(cluster.node_id)
-        #: Grows whenever a count differs from what plans were made with by an order of magnitude, or other nodes are busy.
+        #: Increases when a count differs by an order of magnitude from what plans assumed, or the set of busy nodes
+        #: changes.
         self.version = 0
-        #: Rows by table uuid; what is looked up here is watched for changes of ``version``.
+        #: Row counts by table uuid. Only the tables that were looked up here can cause a change of ``version``.
         self.rows: Mapping[str, int] = _Looked(self._looked_up, self._told)
 
     @property
     def busy_nodes(self) -> frozenset[str]:
-        """Nodes that are much busier than the others."""
+        """The nodes that are much busier than the others."""
         return self._busy.nodes
 
     def statistics(self, table_uuid: str, source: str) -> ColumnStatistics | None:
+        """Estimate the statistics of a table's column from this node's shards, or return None if there are none."""
         state = self._cluster.state
         parts = set(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
         return column_statistics(
@@ -101,6 +112,7 @@ class RowCounts:
         )
 
     def _looked_up(self, table_uuid: str) -> int | None:
+        """Return a table's estimated row count, and remember it as the count that plans are based on."""
         rows = self._total(table_uuid)
         self._planned.setdefault(table_uuid, rows)
         return rows
@@ -112,11 +124,14 @@ class RowCounts:
         if table_uuid not in self._partitioned:
             rows = [self._total_of_entry(uuid) for uuid in tables_with_shards(self._cluster.state, table_uuid)]
             known = [count for count in rows if count is not None]
-            # Partitions that nobody has told of yet are taken to be like the others.
+            # Partitions that no node has reported yet are assumed to be like the others.
             self._partitioned[table_uuid] = sum(known) * len(rows) // len(known) if known else None if rows else 0
         return self._partitioned[table_uuid]
 
     def _total_of_entry(self, table_uuid: str) -> int | None:
+        """Estimate the rows of one unpartitioned table or one partition by scaling the reported counts to all its
+        shards.
+        """
         table = self._cluster.state.tables.get(table_uuid)
         parts = [counts[table_uuid] for counts in list(self._told.values()) if table_uuid in counts]
         shards = sum(part[1] for part in parts)
@@ -124,17 +139,17 @@ class RowCounts:
             return None
         return sum(part[0] for part in parts) * len(table.routing) // shards
 
-    # --- talking -----------------------------------------------------------------------------------------------------
+    # --- exchange with other nodes ---
 
     def start(self) -> None:
-        """Listen to the other nodes."""
+        """Register the handlers for other nodes' counts and for connection changes."""
         transport = self._cluster.transport
         transport.register(COUNTS, TellCounts, self._on_counts)
         transport.on_connect(self._unheard.add)
         transport.on_disconnect(self._forget)
 
     async def run(self) -> None:
-        """Count and tell, until cancelled."""
+        """Count the local rows and publish the changes once a second, until cancelled."""
         self.start()
         meter = LoadMeter()
         self.count()
@@ -143,7 +158,10 @@ class RowCounts:
             self.count(busy_share=meter.share(_INTERVAL_S))
 
     def count(self, *, busy_share: float = 0.0) -> None:
-        """Count once, and tell. ``busy_share``: of the time since the last call."""
+        """Run one round: count the local rows, publish the changes and update ``version``.
+
+        ``busy_share`` is the fraction of the time since the last call in which this node was busy.
+        """
         self._tell(self._busy.own_load if self._busy.note_own(busy_share) else None)
         self._partitioned.clear()
         self._notice_changes()
@@ -155,7 +173,10 @@ class RowCounts:
         self._busy.forget(node_id)
 
     def _tell(self, load: int | None) -> None:
-        """``load``: how busy this node is, if that is news."""
+        """Send the changed counts to each peer, and all counts to new peers.
+
+        ``load`` is this node's load if it has changed.
+        """
         counted = self._counted()
         self._told[self._cluster.node_id] = counted
         changed = {uuid: now for uuid, now in counted.items() if _is_news(self._sent.get(uuid), now)}
@@ -187,6 +208,7 @@ class RowCounts:
             self._busy.hear(source, request.load)
 
     def _notice_changes(self) -> None:
+        """Increase ``version`` if a count that plans are based on has changed by an order of magnitude."""
         for uuid, planned in self._planned.copy().items():
             now = self._total(uuid)
             if now is not None and _is_other_size(planned, now):

@@ -1,8 +1,8 @@
-"""Scrubbing: every shard copy of a node is read again now and then, slowly, one file at a time.
+"""Periodically rereads the files of every local shard copy to detect corruption, one file at a time and at
+``limits.SCRUB_BYTES_PER_S``.
 
-In: the open shards. Out: calls of ``Shard.scrub`` on a worker thread, paced to ``limits.SCRUB_BYTES_PER_S``. A copy whose
-files changed on the disk has failed then, and the refresh loop tells the master, as of any failure. A module of its own because
-which copy is next is pure (:func:`next_copy`), and because nothing else waits for it.
+A copy whose files changed on disk is marked failed, and the refresh loop reports it to the master like any other
+failure. Nothing waits for a scrub.
 """
 
 from __future__ import annotations
@@ -23,12 +23,15 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: Seconds between looks.
+#: Seconds between checks for a copy that is due.
 _TICK_S = 10.0
 
 
 def next_copy(shards: Sequence[Shard], due_at: dict[int, float], now: float) -> Shard | None:
-    """The copy that waits longest for its scrub, if one is due. ``due_at``, by the object's identity, is kept up."""
+    """Return the copy whose scrub is most overdue, or None if none is due.
+
+    Updates ``due_at``, keyed by ``id()``, to cover exactly ``shards``.
+    """
     known = {id(shard): due_at.get(id(shard), now + limits.SCRUB_FIRST_S) for shard in shards}
     due_at.clear()
     due_at.update(known)
@@ -37,7 +40,7 @@ def next_copy(shards: Sequence[Shard], due_at: dict[int, float], now: float) -> 
 
 
 class Scrubber:
-    """Runs the loop of one node."""
+    """The background task that scrubs a node's shard copies one after another."""
 
     def __init__(self, *, store: ShardStore, clock: Clock) -> None:
         self._store = store
@@ -67,7 +70,7 @@ class Scrubber:
         name, number = shard.definition.name, shard.shard
         try:
             read = await trio.to_thread.run_sync(lambda: shard.scrub(pause=pause), limiter=self._thread)
-            logger.debug("scrubbed shard [%s][%d]: %d bytes are as they were written", name, number, read)
+            logger.debug("scrubbed shard [%s][%d]: %d bytes are intact", name, number, read)
         except (ShardFailed, StaleRouting) as error:
             if not shard.is_closed:
                 logger.error("scrubbing shard [%s][%d]: %s", name, number, error)

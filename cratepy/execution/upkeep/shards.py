@@ -1,15 +1,18 @@
-"""A node's reaction to cluster states: open the shards assigned to it, say so, drop what was dropped.
+"""Applies cluster states to this node's shards: opens the assigned primaries, reports them to the master, and deletes
+dropped tables.
 
-In: every committed cluster state (as an applier of the cluster service). Out: open shards in the :class:`ShardStore`,
-``ShardsStarted`` and ``ShardFailed`` commands for the master. The applier only notes what changed and gives new definitions to
-the store before the state is visible, so that whoever sees a new column in the state can write it; everything that touches
-files happens in tasks, on file threads. Only tables that a state changed are looked at, and copies that were opened
-together are reported together, so that a change costs the same however many shards there are. Copies of a new table are opened
-while its state is still being published (:mod:`cratepy.execution.upkeep.early_copies`). A copy whose allocation id is in sync has data somewhere: it must be found on this
-disk, and is never created empty (rule M3 of the replication model, see ``cluster.allocation``). A shard that fails while it
-is open is reported, too; the master has it opened anew from disk, a bounded number of times.
+The applier only records what changed and passes new definitions to the store before the state becomes visible, so any
+code that sees a new column can write it. All file access happens in tasks, on file threads. Only changed tables are
+inspected, and copies that are opened together are reported together, so the cost of a change does not depend on the
+number of shards. Copies of a new table are opened while its state is still being published
+(:mod:`cratepy.execution.upkeep.early_copies`).
 
-Only primaries are opened here; replicas, moves and files that are not needed any more are :mod:`cratepy.execution.replication`'s.
+A copy whose allocation id is in-sync has data. It must be found on this disk and is never created empty (rule M3 of the
+replication model, see ``cluster.allocation``). A shard that fails while it is open is also reported, and the master has
+it reopened from disk a limited number of times.
+
+Only primaries are opened here. :mod:`cratepy.execution.replication` handles replicas, relocations and the files of
+stale copies.
 """
 
 from __future__ import annotations
@@ -39,49 +42,53 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-#: Raises StaleRouting if the copy is not wanted any more, CrateError and OSError if it cannot be had.
+#: Downloads a copy from a snapshot. Raises StaleRouting if it is no longer wanted, and CrateError or OSError if that
+#: fails.
 FetchCopy = Callable[[TableDefinition, Assignment], Awaitable[None]]
 
 
 class ShardKeeper:
-    """Keeps the node's open shards as the cluster state wants them."""
+    """Opens and removes this node's shards to match the cluster state."""
 
     def __init__(
         self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: RunTable, fetch: FetchCopy
     ) -> None:
-        """``fetch`` puts the files of a copy in place that begins with rows of a snapshot."""
+        """Register as an applier of cluster states.
+
+        ``fetch`` downloads the files of a copy that is restored from a snapshot.
+        """
         self._cluster = cluster
         self._fetch = fetch
         self._store = store
         self._workers = workers
         self._runs = runs
         self._changed = trio.Event()
-        #: Tables that a state or the end of an opening has changed since they were looked at.
+        #: The tables to inspect again, because a cluster state or a finished opening has changed them.
         self._touched: dict[str, None] = {}
-        #: Copies from their assignment until the master has heard of them.
+        #: The copies that are assigned here and whose outcome the master has not received yet.
         self._opening: set[Assignment] = set()
-        #: Those that are not open yet; those that are, and wait to be reported.
+        #: The copies that are waiting to be opened, and the results that have not been handled yet.
         self._openings: Openings[Assignment, Outcome] = Openings(
             workers=workers, open_one=self._try_open, on_outcome=self._on_outcome
         )
-        #: Those of tables that may come to be.
+        #: The copies of tables whose creation is not committed yet.
         self._early = EarlyCopies()
         self._announced: list[Assignment] = []
         self._has_opened = trio.Event()
         self._ready: list[Assignment] = []
         self._is_ready = trio.Event()
-        #: Tables whose files here may have to go.
+        #: The tables whose local files may have to be deleted.
         self._gone: set[str] = set()
-        #: Whether the files of before the start were compared with the first state.
+        #: True once the files from before the start have been compared with the first cluster state.
         self._is_swept = False
-        #: Allocation ids whose failure is being told, with the primary term it happened in.
+        #: The (allocation id, primary term) of each failure that is being reported.
         self._failing: set[tuple[str, int]] = set()
         self._failed: list[tuple[Assignment, str]] = []
         cluster.add_applier(self.on_state)
         cluster.on_new_tables(self.on_new_tables)
 
     def on_state(self, old: ClusterState, new: ClusterState) -> None:
-        """The applier. Nothing here takes time."""
+        """Apply a committed cluster state: pass new definitions to the store and wake the main task. Never blocks."""
         if new.tables is old.tables and self._is_swept:
             return
         for uuid, table in new.tables.items():
@@ -98,11 +105,13 @@ class ShardKeeper:
         self._changed.set()
 
     def on_new_tables(self, tables: Iterable[TableState], version: int) -> None:
-        """A state that makes them is being written down here; it may be committed or not."""
+        """Start opening the copies of tables that are created by a cluster state that this node is persisting, and that
+        may never be committed.
+        """
         state = self._cluster.state
         for table in tables:
             if table.definition.is_hidden:
-                continue  # Nobody waits for its first write, and its source may be as new as it.
+                continue  # No client waits for its first write, and its source may be just as new.
             part = table.definition.partition
             if table.definition.uuid not in state.tables and (part is None or part.table_uuid in state.tables):
                 definition = full_definition(state, table)
@@ -113,7 +122,7 @@ class ShardKeeper:
             self._changed.set()
 
     async def run(self) -> None:
-        """Follow the states until cancelled."""
+        """Open, report and remove shards as the cluster state changes, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_started, nursery)
             self._changed.set()  # states may have been applied before this started
@@ -139,7 +148,9 @@ class ShardKeeper:
                 self._openings.add([*announced, *self._without_restored(nursery)], nursery)
 
     def _without_restored(self, nursery: trio.Nursery) -> list[Assignment]:
-        """What can be opened at once; other copies get their files first."""
+        """Return the new assignments that can be opened immediately, and start a download for each one that is restored
+        from a snapshot.
+        """
         at_once = []
         for assignment in self._unheard_of():
             definition = self._wanted(assignment)
@@ -162,7 +173,9 @@ class ShardKeeper:
             self._openings.add([assignment], nursery)
 
     def _settle_early(self, nursery: trio.Nursery) -> None:
-        """What was opened early counts when its table has come to be."""
+        """Handle the copies that were opened early: report them if their table was committed, and delete them if it was
+        not.
+        """
         state = self._cluster.state
         for assignment, outcome in self._early.came(state.version, state.tables):
             self._touched[assignment.table_uuid] = None
@@ -171,18 +184,18 @@ class ShardKeeper:
             nursery.start_soon(self._give_up, uuid, opened)
 
     async def _give_up(self, table_uuid: str, opened: Sequence[Assignment]) -> None:
-        """The state that would have made the table is not one of the committed ones: nothing was ever in its copies."""
+        """Delete the early copies of a table whose creation was never committed. They never held any data."""
         try:
             await self._workers.files(self._store.remove_table, table_uuid)
         except OSError as error:
-            logger.error("cannot delete the files of table %s, which was not made: %s", table_uuid, error)
+            logger.error("cannot delete the files of table %s, whose creation was not committed: %s", table_uuid, error)
         self._opening.difference_update(opened)
         self._early.forget(table_uuid)
         self._touched[table_uuid] = None
         self._changed.set()
 
     def _unheard_of(self) -> list[Assignment]:
-        """What the tables that changed want of this node, and nobody has begun yet."""
+        """Return the assignments of the changed tables that are not being opened yet, and mark them as being opened."""
         touched, self._touched = self._touched, {}
         tables = self._cluster.state.tables
         found = [
@@ -196,7 +209,7 @@ class ShardKeeper:
         return found
 
     def on_failed(self, shard: Shard) -> None:
-        """A shard has failed while it was open: the master shall know, and may have it opened again."""
+        """Queue a report to the master that an open shard has failed. The master may then have it reopened."""
         table = self._cluster.state.tables.get(shard.table_uuid)
         if table is None:
             return
@@ -229,7 +242,11 @@ class ShardKeeper:
         self._changed.set()
 
     def _on_opened(self, assignment: Assignment, outcome: Outcome, nursery: trio.Nursery) -> None:
-        """One that is open is told of with the others, a failure at once; what is not wanted any more is nobody's."""
+        """Handle the result of opening a copy.
+
+        A success is reported in the next batch and a failure immediately. A copy that is no longer wanted is not
+        reported.
+        """
         if outcome.definition is None:
             self._settle(assignment)
         elif outcome.failure is not None:
@@ -244,7 +261,7 @@ class ShardKeeper:
             self._is_ready.set()
 
     async def _tell_failed(self, assignment: Assignment, reason: str) -> None:
-        """Tell the master until it hears it or wants something else."""
+        """Report that a copy could not be opened, and retry until the cluster state no longer waits for it."""
         while self._wanted(assignment) is not None:
             is_told = await self._report_failed(assignment, reason)
             if is_told and self._wanted(assignment) is None:
@@ -253,7 +270,10 @@ class ShardKeeper:
         self._settle(assignment)
 
     async def _report_started(self, nursery: trio.Nursery) -> None:
-        """Gather what is open as long as more is being opened, but not for long."""
+        """Report opened copies to the master in batches, until cancelled.
+
+        A batch waits briefly for copies that are still being opened.
+        """
         while True:
             await self._is_ready.wait()
             with trio.move_on_after(limits.SHARD_REPORT_GATHER_S):
@@ -266,7 +286,7 @@ class ShardKeeper:
                 nursery.start_soon(self._tell_started, ready[start : start + limits.SHARD_REPORT_COPIES_MAX])
 
     async def _tell_started(self, opened: list[Assignment]) -> None:
-        """Tell the master until it has heard of each copy or wants something else."""
+        """Report copies as started, and retry until the cluster state no longer waits for any of them."""
         while wanted := [assignment for assignment in opened if self._wanted(assignment) is not None]:
             is_told = await self._submit(
                 ShardsStarted(
@@ -287,7 +307,7 @@ class ShardKeeper:
             self._settle(assignment)
 
     def _settle(self, assignment: Assignment) -> None:
-        """The master knows; what it wants next is in the newest state."""
+        """Stop tracking an assignment, and have its table inspected again against the newest cluster state."""
         self._opening.discard(assignment)
         if assignment.table_uuid in self._cluster.state.tables:
             self._touched[assignment.table_uuid] = None
@@ -296,7 +316,9 @@ class ShardKeeper:
         self._changed.set()
 
     def _wanted(self, assignment: Assignment) -> TableDefinition | None:
-        """The table's definition, if the state still puts this copy here and waits for it."""
+        """Return the table's full definition if the copy is still initializing on this node in the same primary term,
+        otherwise None.
+        """
         state = self._cluster.state
         table = state.tables.get(assignment.table_uuid)
         if table is None:
@@ -311,7 +333,7 @@ class ShardKeeper:
         return None
 
     def _try_open(self, assignment: Assignment) -> Outcome:
-        """On a file thread."""
+        """Open a copy and return the result instead of raising. Runs on a file thread."""
         definition = self._early.definition(assignment.table_uuid) or self._wanted(assignment)
         if definition is None:
             return Outcome(None)
@@ -319,9 +341,9 @@ class ShardKeeper:
             self._open_now(definition, assignment)
         except StaleRouting:
             return Outcome(None)
-        except Exception as error:  # whatever keeps a shard closed is the master's to know, and the operator's
+        except Exception as error:  # the master and the operator must learn of any error here
             if not self._is_wanted(assignment):
-                return Outcome(None)  # its table was dropped meanwhile, and its files are going
+                return Outcome(None)  # its table was dropped meanwhile and is being deleted
             logger.error("cannot open shard [%s][%d]", definition.name, assignment.shard, exc_info=error)
             return Outcome(
                 definition, error.message if isinstance(error, CrateError) else f"{type(error).__name__}: {error}"
@@ -329,7 +351,10 @@ class ShardKeeper:
         return Outcome(definition)
 
     def _is_wanted(self, assignment: Assignment) -> bool:
-        """Any thread."""
+        """Return True if the copy belongs to an uncommitted table or the cluster state still waits for it.
+
+        Thread-safe.
+        """
         return self._early.definition(assignment.table_uuid) is not None or self._wanted(assignment) is not None
 
     def _open_now(self, definition: TableDefinition, assignment: Assignment) -> None:
@@ -343,7 +368,7 @@ class ShardKeeper:
         )
 
     async def _report_failed(self, assignment: Assignment, reason: str) -> bool:
-        """Tell the master; False if it could not be told."""
+        """Send a shard failure to the master once. Return False if that failed."""
         return await self._submit(
             ShardFailed(
                 table_uuid=assignment.table_uuid,
@@ -358,23 +383,26 @@ class ShardKeeper:
         try:
             await self._cluster.submit(command)
         except CrateError as error:
-            logger.warning("cannot tell the master %s: %s", command, error.message)
+            logger.warning("could not submit %s to the master: %s", command, error.message)
             return False
         return True
 
     async def remove_dangling(self) -> int:
-        """Delete the files here of tables that were dropped while this node was away; how many tables that were.
+        """Delete the local files of tables that were dropped while this node was away, and return the number of those
+        tables.
 
-        A directory of a table that the state does not have is only deleted if the state says that it was dropped: the
-        cluster may have been bootstrapped anew from a node that had never heard of the table. Such a one is logged and kept.
+        The directory of an unknown table is deleted only if the state records that it was dropped, because the cluster
+        may have been bootstrapped again from a node that never knew the table. Any other such directory is logged and
+        kept.
         """
         on_disk = await self._workers.files(self._store.table_uuids_on_disk)
-        state = self._cluster.state  # newer than the list: whatever directory is made for, is in it, or may come to be
+        # read after the listing, so every new directory belongs to a table in it or to an uncommitted one
+        state = self._cluster.state
         unknown = [uuid for uuid in on_disk if uuid not in state.tables and uuid not in self._early]
         return sum([await self._remove(uuid) for uuid in unknown])
 
     async def _remove(self, table_uuid: str) -> bool:
-        """Delete a dropped table's files here, after those who still read it; whether that was done."""
+        """Delete a dropped table's local files, after waiting for its readers. Return True if they were deleted."""
         with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
             await self._runs.wait_unread(table_uuid)
         state = self._cluster.state
@@ -389,8 +417,7 @@ class ShardKeeper:
             logger.error("cannot delete the files of table %s: %s", table_uuid, error)
             return False
         logger.warning(
-            "the files of table %s are kept in %s, although this cluster has no such table: it does not remember that it was "
-            "dropped. Delete the directory by hand if nobody needs it",
+            "the files of table %s are kept in %s: this cluster has no such table, but also no record that it was dropped. Delete the directory by hand if it is not needed",
             table_uuid,
             self._store.table_path(table_uuid),
         )

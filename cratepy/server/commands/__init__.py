@@ -1,1 +1,4 @@
-"""Subcommands of the command line that run no node."""
+"""The subcommands that do not run a node: ``shell``, ``wait`` and ``config``.
+
+``client`` is the HTTP client that the first two use, and ``terminal`` prints tables and progress.
+"""

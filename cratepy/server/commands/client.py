@@ -1,4 +1,4 @@
-"""A session with a node over HTTP, for the command line."""
+"""Provides the HTTP client with which the command line talks to a node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class RequestFailed(Exception):
 
 
 class NodeClient:
-    """One connection; it is opened again after it was closed."""
+    """One HTTP connection to a node. It reconnects on the next request after it was closed."""
 
     def __init__(self, url: str, user: str | None, password: str, timeout_s: float | None = None) -> None:
         self.url, self.user, self.password = url, user, password
@@ -26,10 +26,10 @@ class NodeClient:
             kind = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}[parts.scheme]
             self._connection = kind(parts.hostname or "", parts.port or 4200, timeout=timeout_s)
         except (KeyError, ValueError, http.client.InvalidURL) as error:
-            raise RequestFailed("--url wants an address like http://127.0.0.1:4200") from error
+            raise RequestFailed("--url needs an address like http://127.0.0.1:4200") from error
 
     def close(self) -> None:
-        """That ends a running statement, too."""
+        """Close the connection, which also cancels a running statement."""
         self._connection.close()
 
     def sql(self, text: str) -> Any:
@@ -55,7 +55,7 @@ class NodeClient:
         return answer
 
     def started_copies(self) -> tuple[int, int, str]:
-        """How far recoveries and restores are."""
+        """Return the progress of recoveries and restores as (started shard copies, all shard copies, unit name)."""
         ((done, total),) = self.sql("SELECT count(*) FILTER (WHERE state = 'STARTED'), count(*) FROM sys.shards")[
             "rows"
         ]

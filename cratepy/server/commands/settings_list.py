@@ -1,4 +1,4 @@
-"""``cratepy config``: every setting, out of the tables that check them."""
+"""Lists every setting for ``cratepy config``, from the tables that validate settings."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _NODE_PREFIXES: Final = {
     "auth.host_based.": "cratepy.server.host_based",
     "discovery.ec2.": "cratepy.cluster.ec2",
 }
-#: Those that are no part of a table's ``settings``.
+#: The defaults of table options that are not stored in a table's ``settings``.
 _TABLE_DEFAULTS: Final = {"number_of_replicas": "0-1", "column_policy": "strict", "merge.compact_read_only": False}
 
 

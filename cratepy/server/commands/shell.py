@@ -1,4 +1,4 @@
-"""``cratepy shell``: statements from a terminal, from ``-c`` or from standard input."""
+"""Implements ``cratepy shell``, which runs statements from a terminal, from ``-c`` or from standard input."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from cratepy.server.commands.terminal import Progress, print_table
 from cratepy.server.logs import printable
 from cratepy.server.splitting import is_blank, split_statements
 
-#: CrateDB's ids of the two timestamps and of dates.
+#: CrateDB's type ids of the two timestamp types and of date.
 _TIMES: Final = (11, 15, 24)
 _SHORTCUTS: Final = {
     "\\dt": "SELECT table_schema, table_name FROM information_schema.tables "
@@ -33,7 +33,10 @@ _json: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
 def run_shell(client: NodeClient, script: str | None, *, is_json: bool) -> None:
-    """A script ends at its first error."""
+    """Run ``script``, or else standard input, and stop at the first error.
+
+    If there is no script and the input is a terminal, run interactively.
+    """
     try:
         client.request("/")
     except RequestFailed as error:
@@ -69,7 +72,10 @@ def _converse(client: NodeClient, is_json: bool) -> None:
 
 
 def _is_complete(text: str) -> bool:
-    """Whether a word behind it would be a statement of its own, also if that word closed a quotation."""
+    """Return True if the input ends with a complete statement, outside any quotes.
+
+    It tests whether an appended word, with or without a closing quote, would start a new statement.
+    """
     words = ("next", "next'", 'next"', "next$$")
     return all(
         is_blank(last.removesuffix(word)) for word in words for _, last in split_statements(f"{text}\n{word}")[-1:]
@@ -95,7 +101,7 @@ def _shown(value: Any, type_id: Any) -> str:
     if value is None:
         return "NULL"
     if type_id in _TIMES:
-        with contextlib.suppress(OverflowError):  # Beyond the year 9999 the number is shown.
+        with contextlib.suppress(OverflowError):  # Beyond the year 9999, show the number.
             return str(datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=value))[
                 : 10 if type_id == 24 else 23
             ]
@@ -104,12 +110,15 @@ def _shown(value: Any, type_id: Any) -> str:
 
 @contextlib.contextmanager
 def _watched(client: NodeClient, statement: str) -> Iterator[None]:
-    """Shows how far a COPY or RESTORE is, over a second connection."""
+    """Display the progress of a COPY or RESTORE during the ``with`` block, using a second connection.
+
+    Ctrl-C cancels the statement.
+    """
     kind, is_over = re.search(r"^\s*(COPY|RESTORE)\b", statement.upper(), re.MULTILINE), threading.Event()
 
     def watch() -> None:
         other = NodeClient(client.url, client.user, client.password, limits.JOB_MESSAGE_TIMEOUT_S)
-        # Who may not read sys goes without a bar.
+        # A user who may not read the sys schema gets no progress bar.
         with contextlib.closing(other), contextlib.closing(Progress()) as progress, contextlib.suppress(RequestFailed):
             while kind and not is_over.wait(limits.PROGRESS_INTERVAL_S):
                 if kind[1] == "COPY":
@@ -124,7 +133,7 @@ def _watched(client: NodeClient, statement: str) -> Iterator[None]:
         yield
     except KeyboardInterrupt:
         client.close()
-        print("\nCancelled. The session begins anew, without what was SET.", file=sys.stderr)
+        print("\nCancelled. A new session starts, so earlier SET statements no longer apply.", file=sys.stderr)
         raise
     finally:
         is_over.set()

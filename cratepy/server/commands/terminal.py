@@ -1,4 +1,4 @@
-"""Tables and progress for a terminal, or plain lines for whatever else reads them."""
+"""Prints tables and progress bars to a terminal, or plain lines if the output is not a terminal."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ def print_table(names: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
 
 
 class Progress:
-    """Shows nothing for the first seconds; then a bar, or without a terminal a line for each tenth."""
+    """A progress display that stays silent for the first seconds.
+
+    It then shows a bar or, without a terminal, prints a line for every 10 %.
+    """
 
     def __init__(self) -> None:
         self._shown_from = time.monotonic() + limits.PROGRESS_AFTER_S

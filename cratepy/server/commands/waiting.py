@@ -1,4 +1,4 @@
-"""``cratepy wait``: until a node is ready at a level of ``/health/ready``."""
+"""Implements ``cratepy wait``, which polls until a node is ready at a level of ``/health/ready``."""
 
 from __future__ import annotations
 
@@ -20,6 +20,6 @@ def wait_until_ready(client: NodeClient, level: str, timeout_s: float) -> None:
             except RequestFailed as error:
                 if time.monotonic() >= deadline:
                     raise RequestFailed(f"not {level} after {timeout_s:g} s: {error}") from error
-            with contextlib.suppress(RequestFailed):  # Who may not read sys.shards waits without a bar.
+            with contextlib.suppress(RequestFailed):  # A user who may not read sys.shards gets no progress bar.
                 progress.show(*client.started_copies())
             time.sleep(limits.PROGRESS_INTERVAL_S)

@@ -1,1 +1,3 @@
-"""The web console: its sources (``src``), what ``make console`` builds of them (``static``), and the serving of that."""
+"""The web console. ``src`` has its sources, ``static`` has what ``make console`` builds from them, and ``serving``
+serves those files.
+"""

@@ -1,4 +1,7 @@
-"""Serves the console's files. They hold no data, so they need no login: the page asks ``/_sql`` for everything, as its user."""
+"""Serves the console's static files.
+
+They contain no data and need no login, because the page fetches everything from ``/_sql`` as its user.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,11 @@ _HEADERS: Final = (
 
 
 def is_for_console(request: Request) -> bool:
-    """Java's HttpURLConnection accepts HTML, too, unless it is told otherwise: so the client has to call itself a browser."""
+    """Return True if the request is for one of the console's files.
+
+    For ``/``, the client must accept HTML and identify itself as a browser, because Java's HttpURLConnection also
+    accepts HTML by default.
+    """
     if request.path not in _FILES or request.method not in ("GET", "HEAD"):
         return False
     accepted, agent = request.headers.get("accept", ""), request.headers.get("user-agent", "")

@@ -1,4 +1,7 @@
-"""``GET /metrics``: this node's figures in Prometheus' text format. No series names a table or a user, so their number is fixed."""
+"""Renders this node's metrics in Prometheus' text format, for ``GET /metrics``.
+
+No series is labelled with a table or user, so their number is fixed.
+"""
 
 from __future__ import annotations
 
@@ -23,17 +26,21 @@ class Metrics:
     def __init__(self, cluster: ClusterService, services: StatementServices, *, memory_bytes: int) -> None:
         self._cluster, self._services, self._memory_bytes = cluster, services, memory_bytes
         self._delays = Durations()
-        #: The version of a state, and how many primaries and replicas it misses.
+        #: A cluster state version, and the numbers of primaries and replicas that are missing in it.
         self._missing = (-1, 0, 0)
 
     async def watch_event_loop(self) -> None:
+        """Measure how late the event loop's timers fire, until cancelled."""
         while True:
             due = trio.current_time() + limits.LOOP_PROBE_INTERVAL_S
             await trio.sleep_until(due)
             self._delays.add(trio.current_time() - due)
 
     def text(self) -> bytes:
-        """For a worker thread. The library is loaded by the first call."""
+        """Return all metrics in Prometheus' text format.
+
+        Call on a worker thread; the first call imports the client library.
+        """
         from prometheus_client import generate_latest
 
         return generate_latest(self)
@@ -43,7 +50,7 @@ class Metrics:
 
         statements = HistogramMetricFamily("cratepy_statement_seconds", "Durations of statements", labels=["kind"])
         failed = CounterMetricFamily("cratepy_statements_failed", "Statements that failed", labels=["kind"])
-        rows = CounterMetricFamily("cratepy_statement_rows", "Rows given or changed", labels=["kind"])
+        rows = CounterMetricFamily("cratepy_statement_rows", "Rows returned or changed", labels=["kind"])
         for kind, durations in self._services.execution.jobs.durations.copy().items():
             statements.add_metric([kind], _buckets(durations), durations.total_s)
             failed.add_metric([kind], durations.failed)
@@ -54,9 +61,11 @@ class Metrics:
                 [protocol], sum(one.protocol == protocol for one in self._services.for_sessions.sessions)
             )
         yield from (statements, failed, rows, connections)
-        # The library's own collector lists all open files, which are thousands.
+        # The library's own collector would list all open files, and there are thousands.
         yield GaugeMetricFamily(
-            "process_resident_memory_bytes", "With mapped files", psutil.Process().memory_info().rss
+            "process_resident_memory_bytes",
+            "Resident memory, including mapped files",
+            psutil.Process().memory_info().rss,
         )
         yield CounterMetricFamily("process_cpu_seconds", "Processor time", machine.processor_seconds()[1])
         yield HistogramMetricFamily(
@@ -79,25 +88,29 @@ class Metrics:
                 sum(t.missing_replicas for t in tables),
             )
         yield "missing_primaries", "Shards of the cluster that cannot be read", self._missing[1]
-        yield "missing_replicas", "Replicas that tables ask for and do not have", self._missing[2]
+        yield "missing_replicas", "Replicas that are configured but not started", self._missing[2]
         yield "nodes", "Nodes of the cluster", len(state.nodes)
         yield "has_master", "1 if this node knows a master", cluster.has_master
         yield "is_master", "1 on the master", cluster.is_master
-        yield "term", "Grows with each election", state.coordination.term
+        yield "term", "The election term of the cluster", state.coordination.term
         yield "state_version", "Version of the applied cluster state", state.version
         yield "pending_changes", "Changes of the cluster state that wait on the master", cluster.pending_changes
 
     def _of_memory(self) -> Iterator[tuple[str, str, float]]:
         engine = self._services.engine
-        yield "statements_running", "Statements of this node's clients", len(self._services.execution.jobs.jobs())
-        yield "fragments_waiting", "Parts of large queries that wait for memory", engine.waiting
-        yield "memory_limit_bytes", "What the node is sized by", self._memory_bytes
+        yield (
+            "statements_running",
+            "Running statements of this node's clients",
+            len(self._services.execution.jobs.jobs()),
+        )
+        yield "fragments_waiting", "Fragments of large queries that wait for memory", engine.waiting
+        yield "memory_limit_bytes", "The memory limit that the node is sized for", self._memory_bytes
         yield (
             "engine_pool_limit_bytes",
             "Size of each of the engine's two pools",
             engine_memory_bytes(self._memory_bytes),
         )
-        yield "arrow_pool_bytes", "Taken from Arrow's pool", pa.total_allocated_bytes()
+        yield "arrow_pool_bytes", "Bytes allocated from Arrow's memory pool", pa.total_allocated_bytes()
         yield "column_cache_bytes", "Decoded columns and their indexes", self._services.store.cached_bytes
 
     def _of_shards(self) -> Iterator[tuple[str, str, float]]:
@@ -109,13 +122,13 @@ class Metrics:
         ):
             yield name, text, sum(values)
         running = [one for one in list(view.recoveries().values()) if one.ended_s is None]
-        yield "recoveries", "Copies that are being filled with files", len(running)
+        yield "recoveries", "File-based recoveries in progress", len(running)
         yield (
             "recovery_bytes_left",
-            "What they still need",
+            "Bytes that running recoveries still have to receive",
             sum(one.bytes - one.bytes_reused - one.bytes_recovered for one in running),
         )
-        yield "disk_free_bytes", "On the disk of the data", shutil.disk_usage(self._services.store.path.parent).free
+        yield "disk_free_bytes", "Free space on the data disk", shutil.disk_usage(self._services.store.path.parent).free
 
 
 def _buckets(durations: Durations) -> list[tuple[str, float]]:

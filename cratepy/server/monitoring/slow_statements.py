@@ -1,4 +1,4 @@
-"""A line in the log for each statement that took longer than ``log.slow_statement_threshold``. Parameters are left out."""
+"""Logs each statement that took longer than ``log.slow_statement_threshold``. Parameter values are not logged."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Spans of statements and of their phases, sent by OTLP over HTTP.
+"""Exports spans for statements and their phases by OTLP over HTTP.
 
-Each node sends its own, when they have ended. Ids and the choice of samples are computed from the job's id, so nodes agree without a word.
+Each node sends its own spans when they end. Trace ids and the sampling decision are derived from the job id, so nodes
+agree without communicating.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ from cratepy.clock import Clock
 from cratepy.execution.tally import Ended
 from cratepy.model.plan import StatementContext
 
-#: W3C Trace Context; ids of zeros are invalid.
+#: The W3C Trace Context header. All-zero ids are invalid.
 _HEADER: Final = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})")
-#: As sqlcommenter writes it.
+#: The same value in a SQL comment, as sqlcommenter writes it.
 _COMMENTED: Final = re.compile(f"traceparent='{_HEADER.pattern}'")
 
 
 class Traces:
-    """The library's queue is bounded, and drops spans while the collector is away."""
+    """A node's span exporter. Its queue is bounded and drops spans while the collector is unreachable."""
 
     def __init__(self, endpoint: str, *, sample_ratio: float, node_name: str, clock: Clock) -> None:
         self._sender = BatchSpanProcessor(OTLPSpanExporter(endpoint, timeout=limits.TRACES_TIMEOUT_S))
@@ -50,7 +51,7 @@ class Traces:
             )
 
     def _trace(self, context: StatementContext) -> tuple[int, int | None] | None:
-        """The ids of the trace and of the client's span; None if it is not sampled."""
+        """Return the trace id and the id of the client's parent span, if any. Return None if the job is not sampled."""
         if given := _HEADER.fullmatch(context.traceparent) or _COMMENTED.search(context.text):
             return (int(given[1], 16), int(given[2], 16)) if int(given[3], 16) & TraceFlags.SAMPLED else None
         made = xxhash.xxh128_intdigest(context.job_id.encode())

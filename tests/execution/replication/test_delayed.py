@@ -1,4 +1,6 @@
-"""Copies of nodes that left are made elsewhere after the table's delay, and after a full restart once enough nodes are back."""
+"""Tests that replicas of departed nodes are reallocated after the table's delay, and after a full restart only once
+enough nodes are back.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,7 @@ def _state(nodes: int) -> ClusterState:
 
 
 @pytest.mark.parametrize("expected", [1, 2])
-def test_the_delay_begins_when_the_expected_nodes_are_there(expected: int) -> None:
+def test_the_delay_starts_when_the_expected_nodes_have_joined(expected: int) -> None:
     async def main() -> None:
         cluster: Any = FakeCluster("n0")
         cluster.is_master, cluster.gateway = True, Gateway(GatewayOptions(expected_data_nodes=expected))

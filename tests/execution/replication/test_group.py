@@ -1,4 +1,4 @@
-"""What is confirmed: never more than every complete copy has, whatever order news come in."""
+"""Tests that the global checkpoint never passes an in-sync copy, in whatever order updates arrive."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _told(group: CopyGroup, seq_no: int) -> list[BaseException | None]:
     return told
 
 
-def test_a_copy_without_a_node_counts_until_the_master_strikes_it_off(tmp_path: Path) -> None:
+def test_an_unassigned_copy_is_tracked_until_the_master_removes_it_from_the_in_sync_set(tmp_path: Path) -> None:
     group = _group(tmp_path)
     group.update(["b", "c"], ["b"])
     _write(group, 3)
@@ -42,8 +42,8 @@ def test_a_copy_without_a_node_counts_until_the_master_strikes_it_off(tmp_path: 
     assert group.confirmed == 2
 
 
-def test_a_refresh_alone_has_lost_copies_struck_off(tmp_path: Path) -> None:
-    """Nobody else may be waiting: the last write was acknowledged by a primary that has gone together with the copy."""
+def test_a_refresh_by_itself_gets_lost_copies_marked_stale(tmp_path: Path) -> None:
+    """No write may be waiting, if the last one was acknowledged by a primary that was lost together with the copy."""
     behind: list[list[str]] = []
 
     def strike_off() -> None:
@@ -60,11 +60,11 @@ def test_a_refresh_alone_has_lost_copies_struck_off(tmp_path: Path) -> None:
     assert group.shard.segment_count == 1
 
 
-def test_a_copy_that_joins_counts_before_it_is_called_complete(tmp_path: Path) -> None:
+def test_a_joining_copy_is_tracked_before_it_is_marked_in_sync(tmp_path: Path) -> None:
     group = _group(tmp_path)
     group.update([], ["b"])
     _write(group, 2)
-    assert _told(group, 1) == [None]  # nobody else counts
+    assert _told(group, 1) == [None]  # no replica is tracked yet
     group.reach("b", 0)
     assert group.count("b") == 1
     _write(group, 1)
@@ -72,11 +72,11 @@ def test_a_copy_that_joins_counts_before_it_is_called_complete(tmp_path: Path) -
     assert told == []
     group.reach("b", 2)
     assert told == [None]
-    group.update([], [])  # it has left before the master heard of it
+    group.update([], [])  # it left before the master learned of it
     assert group.confirmation.seq_no == EVERYTHING
 
 
-def test_who_waits_is_told_when_another_copy_leads(tmp_path: Path) -> None:
+def test_waiters_fail_when_the_primary_is_demoted(tmp_path: Path) -> None:
     group = _group(tmp_path)
     group.update(["b"], ["b"])
     _write(group, 1)
@@ -88,7 +88,7 @@ def test_who_waits_is_told_when_another_copy_leads(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_nothing_is_confirmed_that_a_complete_copy_lacks(tmp_path: Path, seed: int) -> None:
+def test_the_global_checkpoint_never_passes_an_in_sync_copy(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     group = _group(tmp_path)
     reached = dict.fromkeys("bcd", -1)
@@ -114,13 +114,13 @@ def test_nothing_is_confirmed_that_a_complete_copy_lacks(tmp_path: Path, seed: i
                 reached[name] = -1
         for seq_no, told in waiting.items():
             if told and not in_sync.isdisjoint(reached):
-                # It was true when it was told; those that were complete then had it.
+                # When the waiter was notified, all copies that were in sync had the operation.
                 assert told == [None], seq_no
         if in_sync:
             assert group.confirmed <= min(reached[name] for name in in_sync)
 
 
-def test_what_was_on_its_way_when_a_primary_was_closed_is_read_when_the_others_have_it(tmp_path: Path) -> None:
+def test_writes_in_flight_when_a_primary_closed_become_readable_once_replicated(tmp_path: Path) -> None:
     shard = open_shard(tmp_path)
     shard.write(insert({"old": (1, "x")}))
     shard.flush()

@@ -1,4 +1,4 @@
-"""A primary's link to a replica outlives whatever becomes of the other node."""
+"""Tests that a primary's link to a replica survives any failure of the other node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.storage.shards import insert, open_shard
 
 
 class _DiesWhileItGetsFiles:
-    """The other node: it asks for all files, and is gone when they come."""
+    """A replica's node that asks for all files and becomes unreachable when they are sent."""
 
     async def request(self, node_id: str, action: str, request: Any, **_: Any) -> Reply:
         if action == FOLLOW:
@@ -29,7 +29,7 @@ class _DiesWhileItGetsFiles:
 
 
 class _Unhurried:
-    """Recoveries without a rate or a queue."""
+    """A recovery throttle without limits."""
 
     @asynccontextmanager
     async def turn(self) -> Any:
@@ -52,7 +52,7 @@ def _link(group: CopyGroup) -> ReplicaLink:
     )
 
 
-def test_a_node_that_dies_while_it_gets_files_is_tried_again(tmp_path: Path) -> None:
+def test_recovery_is_retried_when_a_node_dies_during_the_file_transfer(tmp_path: Path) -> None:
     async def main() -> None:
         shard = open_shard(tmp_path)
         shard.write(insert({f"r{n}": (n, "x" * 50) for n in range(300)}))
@@ -65,8 +65,8 @@ def test_a_node_that_dies_while_it_gets_files_is_tried_again(tmp_path: Path) -> 
     trio.run(main)
 
 
-def test_a_primary_that_is_closed_because_another_leads_ends_no_more_than_the_attempt(tmp_path: Path) -> None:
-    """An error that leaves the link ends the node."""
+def test_closing_a_demoted_primary_ends_only_the_current_attempt(tmp_path: Path) -> None:
+    """An error that escaped from the link would stop the node."""
 
     async def main() -> None:
         shard = open_shard(tmp_path)

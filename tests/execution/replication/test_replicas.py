@@ -1,4 +1,4 @@
-"""Which copies a node takes from a primary."""
+"""Tests which replicas a node accepts from a primary."""
 
 from types import SimpleNamespace
 
@@ -10,7 +10,7 @@ from tests.cluster.states import THREE, created, started
 
 
 @pytest.mark.parametrize(("incarnation", "is_taken"), [(1, True), (2, False)])
-def test_a_copy_of_the_process_before_a_restart_is_not_taken(incarnation, is_taken):
+def test_a_copy_assigned_to_the_node_before_its_restart_is_rejected(incarnation, is_taken):
     state = started(created(THREE, shards=1))
     (routing,) = state.tables["uuid-t"].routing
     copy = routing.copies[1]

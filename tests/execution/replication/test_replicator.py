@@ -1,4 +1,4 @@
-"""What becomes of a node's primaries when the cluster state changes."""
+"""Tests how a node's primaries react to changes of the cluster state."""
 
 from types import SimpleNamespace
 
@@ -7,8 +7,8 @@ from tests.cluster.states import THREE, created, started
 from tests.storage.shards import open_shard
 
 
-def test_a_primary_whose_shards_were_replaced_leads_no_more(tmp_path):
-    """After a resize that it was cut off from, it would acknowledge alone the writes that wait for its replicas."""
+def test_a_primary_whose_shards_were_replaced_is_demoted(tmp_path):
+    """Otherwise, after a resize that it was cut off from, it would acknowledge writes that its replicas lack."""
     state = started(created(THREE, shards=1))
     primary = state.tables["uuid-t"].routing[0].primary
     shard = open_shard(tmp_path, allocation_id=primary.allocation_id)

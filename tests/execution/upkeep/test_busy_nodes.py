@@ -1,4 +1,4 @@
-"""Which nodes are much busier than the others, and how seldom that changes."""
+"""Tests which nodes count as busy, and that this set rarely changes."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from cratepy import machine
 from cratepy.execution.upkeep.busy_nodes import BusyNodes, LoadMeter, much_busier
 
 
-def test_a_node_is_much_busier_than_the_middle_one() -> None:
+def test_a_node_is_busy_if_its_load_is_far_above_the_median() -> None:
     assert much_busier({"a": 90, "b": 20, "c": 10}, frozenset()) == {"a"}
     assert much_busier({"a": 90, "b": 10}, frozenset()) == {"a"}
     assert much_busier({"a": 90, "b": 80, "c": 10}, frozenset()) == frozenset()
     assert much_busier({"a": 90}, frozenset()) == frozenset()
 
 
-def test_it_stays_so_until_it_is_nearly_as_the_others() -> None:
+def test_a_node_stays_busy_until_its_load_is_close_to_the_others() -> None:
     loads = {"a": 50, "b": 20, "c": 20}
     assert much_busier(loads, frozenset()) == frozenset()
     assert much_busier(loads, frozenset("a")) == {"a"}
@@ -27,7 +27,7 @@ def test_it_stays_so_until_it_is_nearly_as_the_others() -> None:
 
 
 def _rounds(node: BusyNodes, shares: list[float]) -> tuple[int, int]:
-    """How often it told its load, and how often it chose other nodes."""
+    """Run one round per load, and return how often the node published its load and how often the busy set changed."""
     told = changed = 0
     for share in shares:
         told += node.note_own(share)
@@ -35,11 +35,11 @@ def _rounds(node: BusyNodes, shares: list[float]) -> tuple[int, int]:
     return told, changed
 
 
-def test_a_short_burst_is_not_told() -> None:
+def test_a_short_burst_is_not_published() -> None:
     assert _rounds(BusyNodes("a"), [0.0] * 60 + [1.0] + [0.0] * 60) == (0, 0)
 
 
-def test_a_load_that_stays_is_known_within_half_a_minute() -> None:
+def test_a_steady_load_is_detected_within_half_a_minute() -> None:
     node = BusyNodes("a")
     node.hear("b", 0)
     told, changed = _rounds(node, [1.0] * 30)
@@ -47,7 +47,7 @@ def test_a_load_that_stays_is_known_within_half_a_minute() -> None:
     assert (told, changed) == (2, 1)
 
 
-def test_a_load_that_swings_changes_the_choice_once_in_thirty_rounds_at_most() -> None:
+def test_a_fluctuating_load_changes_the_busy_set_at_most_once_in_thirty_rounds() -> None:
     node = BusyNodes("a")
     node.hear("b", 0)
     told, changed = _rounds(node, ([1.0] * 20 + [0.0] * 20) * 30)
@@ -55,7 +55,7 @@ def test_a_load_that_swings_changes_the_choice_once_in_thirty_rounds_at_most() -
     assert 0 < told <= 1_200 // 10
 
 
-def test_a_node_that_left_is_none_to_avoid() -> None:
+def test_a_node_that_left_is_no_longer_busy() -> None:
     node = BusyNodes("a")
     node.hear("b", 100)
     assert node.decide()
@@ -69,7 +69,7 @@ def test_a_node_that_left_is_none_to_avoid() -> None:
     ("loop_s", "process_s", "late_s", "share"),
     [(0.5, 0.5, 0.0, 0.5), (0.1, 3.2, 0.0, 0.8), (0.0, 0.0, 1.0, 0.5), (0.0, 0.0, 0.0, 0.0), (1.2, 9.0, 0.0, 1.0)],
 )
-def test_a_node_is_busy_by_its_loop_its_processors_or_its_delay(
+def test_load_is_the_maximum_of_event_loop_time_processor_time_and_timer_delay(
     loop_s: float, process_s: float, late_s: float, share: float
 ) -> None:
     clock = trio.testing.MockClock()

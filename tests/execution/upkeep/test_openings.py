@@ -1,4 +1,4 @@
-"""Copies are opened by a few threads that take the next one themselves."""
+"""Tests the queue from which a few threads open shard copies."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def run(test: Callable[[trio.Nursery], Awaitable[None]]) -> None:
 
 
 def made(open_one: Callable[[int], str]) -> tuple[Openings[int, str], list[tuple[int, str]]]:
-    """And the list that outcomes are moved to as they are announced."""
+    """Return a queue, and the list to which its results are moved as they arrive."""
     taken: list[tuple[int, str]] = []
     openings = Openings(workers=Workers(), open_one=open_one, on_outcome=lambda: taken.extend(openings.take()))
     return openings, taken
@@ -35,7 +35,7 @@ async def wait_done(openings: Openings[int, str]) -> None:
         await trio.lowlevel.checkpoint()
 
 
-def test_every_copy_is_opened_once_however_they_come() -> None:
+def test_every_copy_is_opened_once_regardless_of_how_it_is_queued() -> None:
     async def test(nursery: trio.Nursery) -> None:
         openings, taken = made(str)
         for start in range(0, 300, 3):
@@ -48,7 +48,7 @@ def test_every_copy_is_opened_once_however_they_come() -> None:
     run(test)
 
 
-def test_a_slow_copy_holds_up_nothing_but_its_thread() -> None:
+def test_a_slow_copy_blocks_only_its_own_thread() -> None:
     gate, running, most = threading.Event(), [0], [0]
     lock = threading.Lock()
 
@@ -75,7 +75,7 @@ def test_a_slow_copy_holds_up_nothing_but_its_thread() -> None:
     run(test)
 
 
-def test_openings_leave_all_file_threads_to_others() -> None:
+def test_opening_copies_does_not_use_the_file_threads() -> None:
     gate = threading.Event()
 
     def open_one(number: int) -> str:

@@ -1,4 +1,4 @@
-"""What background work is due when; and that the loop does it."""
+"""Tests when background work is due, and that the refresh loop performs it."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_the_interval_is_the_tables_setting(value: SettingValue, milliseconds: f
 
 
 def rounds(what: str, shard: Shard, times: list[float]) -> list[float]:
-    """The times at which the shard was due for it."""
+    """Return those of the given times at which the shard was due for this kind of work."""
     schedule = Schedule()
     shards: list[Any] = [shard]
     return [now for now in times if getattr(schedule.look(shards, now)[0], what)]
@@ -66,24 +66,24 @@ def test_a_written_shard_is_refreshed_every_interval() -> None:
     assert rounds("refresh", Shard({"refresh_interval": 200}), [0.0, 0.1, 0.2, 0.3, 0.4]) == [0.2, 0.4]
 
 
-def test_a_shard_nobody_wrote_to_is_never_due() -> None:
+def test_a_shard_without_writes_is_never_due() -> None:
     shard = Shard(buffered_bytes=0, is_unflushed=False)
     for field_ in dataclasses.fields(Due):
         assert rounds(field_.name, shard, [0.0, 1.0, 2.0, 1_000.0]) == []
 
 
-def test_minus_one_is_off_but_a_large_translog_is_still_flushed() -> None:
+def test_disabling_refresh_still_flushes_a_large_translog() -> None:
     for off in (-1, 0):
         settings: dict[str, SettingValue] = {"refresh_interval": off}
         assert rounds("refresh", Shard(settings), [0.0, 1.0, 2.0]) == []
         assert rounds("flush", Shard(settings, translog_bytes=101), [0.0, 1.0]) == [0.0, 1.0]
 
 
-def test_a_shard_nobody_searches_is_not_refreshed() -> None:
+def test_a_search_idle_shard_is_not_refreshed() -> None:
     assert rounds("refresh", Shard(is_search_idle=True), [0.0, 1.0, 2.0]) == []
 
 
-def test_a_shard_nobody_writes_to_any_more_is_flushed() -> None:
+def test_an_inactive_shard_is_flushed() -> None:
     shard = Shard()
     schedule = Schedule()
     shards: list[Any] = [shard]
@@ -98,7 +98,7 @@ def test_a_shard_nobody_writes_to_any_more_is_flushed() -> None:
     assert not schedule.look(shards, 2 * quiet + 1)[0].flush
 
 
-def test_what_nobody_waits_for_is_synced_every_sync_interval() -> None:
+def test_asynchronous_writes_are_synced_every_sync_interval() -> None:
     unsynced = Shard(synced_position=5)
     assert rounds("sync", unsynced, [0.0, 4.9, 5.0, 6.0, 9.9, 10.0]) == [5.0, 10.0]
     unsynced.settings = {"translog.sync_interval": 200}
@@ -112,7 +112,7 @@ def test_nothing_but_syncing_is_done_while_the_disk_is_full() -> None:
     assert [rounds(what, full, times) for what in ("refresh", "flush", "merge", "sync")] == [[], [], [], [5.0]]
 
 
-def test_a_shard_with_nothing_left_to_do_is_passed_over_until_the_next_write() -> None:
+def test_an_idle_shard_is_skipped_until_the_next_write() -> None:
     shard = Shard(buffered_bytes=0, is_unflushed=False)
     schedule = Schedule()
     shards: list[Any] = [shard]
@@ -125,7 +125,7 @@ def test_a_shard_with_nothing_left_to_do_is_passed_over_until_the_next_write() -
     assert schedule.look(shards, 12.0)[0].sync
 
 
-def test_a_write_that_found_no_space_calls_for_a_flush() -> None:
+def test_a_write_that_hit_a_full_disk_triggers_a_flush() -> None:
     assert rounds("flush", Shard(wants_space=True), [0.0]) == [0.0]
     assert rounds("flush", Shard(wants_space=True, is_put_off=True), [0.0]) == []
 
@@ -151,7 +151,7 @@ def rows(first: int, count: int) -> WriteBatch:
 
 
 def test_the_loop_refreshes_syncs_and_merges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MERGE_SMALL_BYTES_MAX", 1)  # every merge takes the slow lane
+    monkeypatch.setattr(limits, "MERGE_SMALL_BYTES_MAX", 1)  # every merge counts as large
     definition = msgspec.structs.replace(
         table_definition(), settings={"refresh_interval": 50, "translog.sync_interval": 100}
     )
@@ -177,7 +177,7 @@ def test_the_loop_refreshes_syncs_and_merges(tmp_path: Path, monkeypatch: pytest
     trio.run(main)
 
 
-def test_a_search_wakes_a_shard_that_sleeps(tmp_path: Path) -> None:
+def test_a_search_refreshes_a_search_idle_shard(tmp_path: Path) -> None:
     clock = FakeClock()
     store = ShardStore(tmp_path, clock=clock)
     shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)

@@ -1,4 +1,4 @@
-"""Row counts: what nodes tell each other, and when plans are worth making again."""
+"""Tests how nodes exchange row counts, and when plans are invalidated."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cratepy.execution.upkeep.row_counts import RowCounts, TellCounts
 
 @dataclass
 class FakeTransport:
-    """Delivers notices at once to the transports it is linked to."""
+    """Delivers notifications immediately to the linked transports."""
 
     node_id: str
     peers: dict[str, FakeTransport] = field(default_factory=dict)
@@ -75,18 +75,18 @@ def _pair() -> tuple[FakeNode, FakeNode]:
     return one, two
 
 
-def test_a_node_alone_takes_other_shards_to_be_like_its_own() -> None:
+def test_a_lone_node_assumes_that_other_shards_are_like_its_own() -> None:
     node = FakeNode("n1", shards=[100, 200], shards_of_table=4)
     _started(node)
     assert node.counts.rows["t"] == 600
 
 
-def test_nodes_tell_each_other_when_they_connect() -> None:
+def test_nodes_exchange_counts_when_they_connect() -> None:
     one, two = _pair()
     assert one.counts.rows["t"] == two.counts.rows["t"] == 1_000
 
 
-def test_only_marked_changes_are_told() -> None:
+def test_only_significant_changes_are_sent() -> None:
     one, two = _pair()
     one.transport.sent.clear()
     one.holds(102, 203)
@@ -97,7 +97,7 @@ def test_only_marked_changes_are_told() -> None:
     assert two.counts.rows["t"] == 1_800
 
 
-def test_a_lost_node_counts_no_more_and_a_table_that_left_neither() -> None:
+def test_counts_of_a_lost_node_or_of_a_table_that_left_a_node_are_dropped() -> None:
     one, two = _pair()
     two.holds()
     two.counts.count()
@@ -106,7 +106,7 @@ def test_a_lost_node_counts_no_more_and_a_table_that_left_neither() -> None:
     assert one.counts.rows["t"] == 600
 
 
-def test_plans_are_out_of_date_when_a_count_leaves_its_magnitude() -> None:
+def test_plans_are_invalidated_when_a_count_changes_by_an_order_of_magnitude() -> None:
     one, _ = _pair()
     assert one.counts.rows["t"] == 1_000
     before = one.counts.version
@@ -137,7 +137,7 @@ def test_plans_are_out_of_date_when_other_nodes_are_busy() -> None:
     assert one.counts.version == before + 1
 
 
-def test_who_connects_is_told_how_busy_a_node_is() -> None:
+def test_a_newly_connected_node_receives_the_current_load() -> None:
     one, two = _pair()
     for _ in range(30):
         two.counts.count(busy_share=1.0)
@@ -148,9 +148,9 @@ def test_who_connects_is_told_how_busy_a_node_is() -> None:
     two.counts.count(busy_share=1.0)
     late.counts.count()
     assert late.counts.busy_nodes == {"n2"}
-    assert one.counts.busy_nodes == frozenset()  # It has not looked since.
+    assert one.counts.busy_nodes == frozenset()  # It has not run a round since.
 
 
-def test_earlier_versions_say_nothing_of_their_load() -> None:
+def test_a_report_from_an_earlier_version_has_no_load() -> None:
     told = msgspec.msgpack.decode(msgspec.msgpack.encode({"counts": {}, "is_whole": True}), type=TellCounts)
     assert told.load is None

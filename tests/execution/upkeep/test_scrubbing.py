@@ -1,4 +1,4 @@
-"""Which copy is scrubbed next."""
+"""Tests the order and the loop of scrubbing."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Shard:
     is_closed: bool = False
 
 
-def test_each_copy_has_its_turn_the_first_one_a_while_after_it_was_seen() -> None:
+def test_copies_are_scrubbed_in_turn_starting_a_while_after_they_are_first_seen() -> None:
     first: Any = Shard()
     second: Any = Shard()
     due_at: dict[int, float] = {}
@@ -64,7 +64,7 @@ def test_the_loop_finds_a_damaged_file(tmp_path: Path, monkeypatch: pytest.Monke
     trio.run(main)
 
 
-def test_a_copy_that_is_closed_because_another_leads_does_not_end_the_loop(tmp_path: Path) -> None:
+def test_a_closed_demoted_copy_does_not_stop_the_scrub_loop(tmp_path: Path) -> None:
     async def main() -> None:
         store = ShardStore(tmp_path, clock=SystemClock())
         shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)

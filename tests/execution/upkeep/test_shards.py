@@ -1,4 +1,4 @@
-"""What a node does when the cluster state puts shards on it, changes them, or takes them away."""
+"""Tests how a node reacts when the cluster state assigns, changes or removes its shards."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ replace = msgspec.structs.replace
 
 @dataclass
 class RecordingStore:
-    """Remembers what it was asked; fails to open what it is told to."""
+    """A shard store that records its calls, and fails to open the shards in ``failing``."""
 
     opened: list[tuple[int, str, int, bool]] = field(default_factory=list)
     definitions: list[int] = field(default_factory=list)
@@ -38,7 +38,7 @@ class RecordingStore:
     closed: list[str] = field(default_factory=list)
     on_disk: list[str] = field(default_factory=list)
     failing: set[int] = field(default_factory=set)
-    #: Opening these waits for the gate.
+    #: Opening these shards blocks until ``gate`` is set.
     gated: set[int] = field(default_factory=set)
     gate: threading.Event = field(default_factory=threading.Event)
 
@@ -143,7 +143,7 @@ def test_a_copy_is_opened_once_however_many_states_come() -> None:
     run(test)
 
 
-def test_copies_opened_together_are_one_report() -> None:
+def test_copies_opened_together_are_reported_together() -> None:
     async def test(bench: Bench) -> None:
         bench.cluster.apply(state_of(*[routing(shard) for shard in range(20)]))
         await wait_until(lambda: len(started(bench)) == 20)
@@ -214,7 +214,7 @@ def test_a_changed_definition_reaches_the_store_before_the_state_is_visible() ->
     run(test)
 
 
-def test_a_dropped_table_is_removed_when_nobody_reads_it_any_more() -> None:
+def test_a_dropped_table_is_removed_after_its_last_reader_ends() -> None:
     async def test(bench: Bench) -> None:
         bench.cluster.apply(state_of(routing(0, state="started")))
         plan = RunPlan(phases=(), context=statement("n1"))
@@ -230,7 +230,7 @@ def test_a_dropped_table_is_removed_when_nobody_reads_it_any_more() -> None:
 
 
 def test_a_table_that_is_gone_but_was_not_dropped_is_closed_and_kept() -> None:
-    """A master of another line of states (peers.json, unsafe-bootstrap) may never have heard of it."""
+    """A master with a different state history (peers.json, unsafe-bootstrap) may never have known the table."""
 
     async def test(bench: Bench) -> None:
         bench.cluster.apply(state_of(routing(0, state="started")))
@@ -241,7 +241,7 @@ def test_a_table_that_is_gone_but_was_not_dropped_is_closed_and_kept() -> None:
     run(test)
 
 
-def test_a_node_that_was_away_deletes_what_was_dropped_meanwhile_and_keeps_what_nobody_knows(
+def test_a_returning_node_deletes_dropped_tables_and_keeps_unknown_ones(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def test(bench: Bench) -> None:
@@ -276,12 +276,12 @@ def test_a_shard_that_fails_while_open_is_reported_once() -> None:
     run(test)
 
 
-def test_messages_survive_the_wire() -> None:
+def test_a_plan_survives_encoding_and_decoding() -> None:
     plan = RunPlan(phases=(), context=statement("n1", parameters=(1, "a", None, [1.5], {"k": 2})))
     assert messages.decode_plan(messages.encode_plan(plan)) == plan
 
 
-def test_a_copy_of_a_new_table_is_opened_while_its_state_is_published_and_told_of_when_that_is_committed() -> None:
+def test_a_copy_of_a_new_table_is_opened_during_publication_and_reported_after_the_commit() -> None:
     async def test(bench: Bench) -> None:
         state = state_of(routing(0), routing(1), routing(2, node="n2"), version=5)
         bench.cluster.apply(ClusterState(version=4))
@@ -318,7 +318,7 @@ def test_a_copy_that_is_still_being_opened_when_its_state_is_committed_is_opened
     run(test)
 
 
-def test_a_table_that_comes_to_be_later_than_announced_keeps_what_is_being_opened() -> None:
+def test_a_table_committed_later_than_announced_keeps_the_copies_being_opened() -> None:
     async def test(bench: Bench) -> None:
         bench.store.gated.add(1)
         bench.cluster.apply(ClusterState(version=4))
@@ -338,7 +338,7 @@ def test_a_table_that_comes_to_be_later_than_announced_keeps_what_is_being_opene
     run(test)
 
 
-def test_a_table_that_was_never_made_leaves_no_files() -> None:
+def test_a_table_that_was_never_committed_leaves_no_files() -> None:
     async def test(bench: Bench) -> None:
         bench.cluster.apply(ClusterState(version=4))
         bench.cluster.announce(state_of(routing(0), version=5))
@@ -352,7 +352,7 @@ def test_a_table_that_was_never_made_leaves_no_files() -> None:
     run(test)
 
 
-def test_data_is_not_opened_before_the_state_that_says_so_is_committed() -> None:
+def test_a_copy_with_data_is_not_opened_before_its_state_is_committed() -> None:
     async def test(bench: Bench) -> None:
         bench.cluster.announce(state_of(routing(0, in_sync=True), version=5))
         await trio.testing.wait_all_tasks_blocked()
