@@ -1,4 +1,4 @@
-"""``python -m cratepy`` is the console script ``cratepy``."""
+"""Runs the ``cratepy`` command for ``python -m cratepy``."""
 
 import sys
 

@@ -1,7 +1,7 @@
-"""Time and chance: the only module that reads a clock or draws a random number.
+"""Provides time and randomness. No other module reads a clock or generates a random number.
 
-Everything that needs the time or chance is given a :class:`Clock`. The simulator gives a fake one; what a test fakes
-here is all it has to fake. ``now()`` of a statement is read once at its start and travels with the plan.
+Code that needs either is given a :class:`Clock`, so a test or the simulator only has to replace that one object. The
+``now()`` of a statement is read once when the statement starts and is sent along with the plan.
 """
 
 from __future__ import annotations
@@ -12,28 +12,28 @@ import time
 import uuid
 from typing import Final, Protocol
 
-#: Ids made from one call of the operating system's randomness.
+#: The number of ids generated from one ``os.urandom`` call.
 _IDS_AT_ONCE: Final = 64
 
 
 class Clock(Protocol):
-    """The seam between the cores and the machine's time and chance."""
+    """The interface through which all other code gets the time, random numbers and unique ids."""
 
     def monotonic(self) -> float:
-        """Seconds that never go back; only differences mean anything."""
+        """Return seconds on a clock that never goes backwards. Only differences between readings are meaningful."""
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970-01-01T00:00:00Z."""
+        """Return the milliseconds since 1970-01-01T00:00:00Z."""
 
     def random(self) -> float:
-        """A number in [0, 1)."""
+        """Return a random number in [0, 1)."""
 
     def new_id(self) -> str:
-        """A fresh identifier that no other node makes: 32 hexadecimal digits in UUID form."""
+        """Return a new identifier that is unique across nodes: 32 hexadecimal digits in UUID format."""
 
 
 class SystemClock:
-    """The machine's clocks and the operating system's randomness."""
+    """A :class:`Clock` backed by the operating system's clocks and random source."""
 
     def __init__(self) -> None:
         self._random = random.SystemRandom()
@@ -61,7 +61,10 @@ class SystemClock:
 
 
 class FakeClock:
-    """A clock that moves only when told to, with seeded chance: same seed, same numbers."""
+    """A :class:`Clock` for tests.
+
+    Time moves only on :meth:`advance`, and the same seed gives the same random values.
+    """
 
     def __init__(self, *, seed: int = 0, wall_ms: int = 1_700_000_000_000) -> None:
         self._random = random.Random(seed)
@@ -81,7 +84,7 @@ class FakeClock:
         return str(uuid.UUID(int=self._random.getrandbits(128), version=4))
 
     def advance(self, seconds: float) -> None:
-        """Move both clocks forward."""
+        """Move the monotonic clock and the wall clock forward."""
         assert seconds >= 0
         self._monotonic += seconds
         self._wall_ms += round(seconds * 1000)

@@ -1,9 +1,11 @@
-"""Settings of a node: read once at start, checked, frozen.
+"""Loads and validates the node settings, which are read once at startup and never change.
 
-Names and defaults are CrateDB's (docs: config/node, config/cluster). Precedence: ``-C key=value`` > ``crate.yml`` > default.
-``crate.yml`` may nest (``cluster: {name: x}``) or dot (``cluster.name: x``) its keys, and ``${NAME}`` in a value is taken
-from the environment. A setting this server does not know is refused: a mistyped name must not be silently ignored.
-A setting CrateDB has and this server does not use yet is accepted and named in a warning at start.
+Names and defaults are CrateDB's (docs: config/node, config/cluster). ``-C key=value`` overrides ``crate.yml``, which
+overrides the default. Keys in ``crate.yml`` may be nested (``cluster: {name: x}``) or dotted (``cluster.name: x``), and
+``${NAME}`` in a value is replaced by the environment variable.
+
+An unknown setting is an error, so that a mistyped name is not silently ignored. A CrateDB setting that this server does
+not use yet is accepted and listed in a warning at startup.
 """
 
 from __future__ import annotations
@@ -22,14 +24,14 @@ from cratepy.records import dataclass
 
 
 class ConfigError(CrateError):
-    """A setting that is unknown or has a value that cannot be; refuses the start of the node."""
+    """A setting is unknown or has an invalid value. The node does not start."""
 
     code, sqlstate, label = 4000, "22023", "SettingsException"
 
 
 @dataclass(frozen=True, slots=True)
 class PortRange:
-    """Ports to try in order; the first free one is taken."""
+    """A range of ports that are tried in order. The node listens on the first free one."""
 
     first: int
     last: int
@@ -41,13 +43,13 @@ class PortRange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """What a node was told. Every field has the setting's name with ``.`` as ``_``."""
+    """The settings of a node. Each field is named after its setting, with ``_`` for ``.``."""
 
     cluster_name: str = "crate"
     node_name: str = ""
     path_data: Path = Path("data")
     network_host: str = "127.0.0.1"
-    #: Where to listen, by protocol, and what others are told; empty or 0: as ``network_host`` and the port listened on say.
+    #: Bind and publish addresses for each protocol. If empty or 0, ``network_host`` and the bound port are used.
     network_bind_host: str = ""
     http_bind_host: str = ""
     transport_bind_host: str = ""
@@ -58,7 +60,7 @@ class NodeConfig:
     http_port: PortRange = PortRange(4200, 4300)
     psql_port: PortRange = PortRange(5432, 5532)
     psql_enabled: bool = True
-    #: Several nodes of a machine listen on the same client ports; the kernel spreads the connections over them.
+    #: Lets several nodes on one machine listen on the same client ports. The kernel spreads the connections over them.
     network_tcp_reuse_port: bool = False
     transport_port: PortRange = PortRange(4300, 4400)
     discovery_seed_hosts: tuple[str, ...] = ()
@@ -66,11 +68,11 @@ class NodeConfig:
     discovery_seed_providers: tuple[str, ...] = ()
     discovery_srv_query: str = ""
     discovery_srv_resolver: str = ""
-    #: Everything below ``discovery.ec2.``, without the prefix.
+    #: All ``discovery.ec2.*`` settings, without the prefix.
     discovery_ec2: Mapping[str, Any] = field(default_factory=dict)
     discovery_find_peers_interval_s: float = 1.0
     discovery_request_peers_timeout_s: float = 3.0
-    #: How nodes prove themselves to each other: a secret, or certificates (PEM files), or neither.
+    #: How nodes authenticate to each other: with a shared secret, with certificates (PEM files), or not at all.
     cluster_secret: str = ""
     ssl_transport_mode: str = ""
     ssl_certificate: Path | None = None
@@ -82,11 +84,11 @@ class NodeConfig:
     ssl_keystore: Path | None = None
     ssl_keystore_password: str = ""
     ssl_resource_poll_interval_s: float = 300.0
-    #: Plaintext between nodes although others can reach the port.
+    #: Allows unencrypted traffic between nodes even though other machines can reach the port.
     transport_insecure: bool = False
-    #: The directory of ``unicast_hosts.txt``; by default that of the settings file.
+    #: The directory that holds ``unicast_hosts.txt``. Defaults to the directory of the settings file.
     path_conf: Path | None = None
-    #: Where ``fs`` repositories may be, and servers that ``url`` repositories may name.
+    #: The directories allowed for ``fs`` repositories, and the servers allowed for ``url`` repositories.
     path_repo: tuple[Path, ...] = ()
     repositories_allowed_urls: tuple[str, ...] = ()
     files_allowed_networks: tuple[str, ...] = ()
@@ -95,35 +97,36 @@ class NodeConfig:
     node_master: bool = True
     node_data: bool = True
     node_attributes: Mapping[str, str] = field(default_factory=dict)
-    #: Timings of coordination that were given: fields of ``CoordinationSettings``.
+    #: The coordination timings that were set, keyed by field of ``CoordinationSettings``.
     coordination: Mapping[str, float] = field(default_factory=dict)
-    #: Who is let in, and how: everything given below ``auth.host_based.``; read by ``server.host_based``.
+    #: All ``auth.host_based.*`` settings, which decide who may connect and how. ``server.host_based`` reads them.
     auth: Mapping[str, Any] = field(default_factory=dict)
-    #: Who an HTTP request without credentials is from.
+    #: The user for an HTTP request that has no credentials.
     auth_trust_http_default_user: str = "crate"
-    #: Further host names under which a browser is trusted; ``*`` in a name stands for any text.
+    #: Additional host names under which a browser is trusted. ``*`` in a name matches any text.
     auth_trust_http_allowed_hosts: tuple[str, ...] = ()
-    #: Settings below ``gateway.`` that were given: fields of ``GatewayOptions``.
+    #: The ``gateway.*`` settings that were set, keyed by field of ``GatewayOptions``.
     gateway: Mapping[str, Any] = field(default_factory=dict)
     cluster_no_master_block: str = ""
     cluster_bootstrap_expect: int = 0
-    #: What the node sizes its pools, caches and buffers by; 0: all that its machine or container has.
+    #: The bytes by which the node sizes its pools, caches and buffers. 0 means all memory of the machine or container.
     memory_limit: int = 0
     log_format: str = "text"
-    #: 0: none is logged.
+    #: 0 turns the slow statement log off.
     log_slow_statement_threshold_s: float = 0.0
     tracing_endpoint: str = ""
-    #: Of the statements whose clients name no trace.
+    #: The fraction of statements that are traced when the client sends no trace context.
     tracing_sample_ratio: float = 0.01
     statement_max_length: int = limits.STATEMENT_CHARS_MAX
     http_max_content_length: int = limits.HTTP_BODY_BYTES_MAX
-    #: Everything that was given, by setting name, as written: for sys.cluster and for services with settings of their own.
+    #: All settings as the operator wrote them, by name. Used by sys.cluster and by services that parse their own
+    #: settings.
     given: Mapping[str, Any] = field(default_factory=dict)
-    #: Given settings that have no effect in this version.
+    #: The names of settings that were set but have no effect in this version.
     without_effect: tuple[str, ...] = ()
 
 
-#: Settings of CrateDB that are accepted although nothing reads them yet; a trailing ``.`` takes all names below.
+#: CrateDB settings that are accepted although nothing reads them yet. A name that ends in ``.`` is a prefix.
 KNOWN_WITHOUT_EFFECT: Final = (
     "auth.host_based.jwt.", "auth.trust.http_support_x_real_ip", "auth.timeout", "blobs.path", "bootstrap.memory_lock", "bulk.request_timeout", "fdw.",
     "http.compression", "http.cors.", "indices.", "lang.js.enabled", "legacy.", "license.", "memory.", "monitor.",
@@ -144,14 +147,17 @@ def load_config(
     data: Path | None = None,
     environment: Mapping[str, str] | None = None,
 ) -> NodeConfig:
-    """The configuration from a file and ``key=value`` overrides. Raises ConfigError naming the setting."""
+    """Return the node settings from a YAML file and ``key=value`` overrides.
+
+    Raises ConfigError, with the name of the setting, if one is unknown or invalid.
+    """
     given: dict[str, Any] = {}
     if file is not None:
         given |= _read_file(file, os.environ if environment is None else environment)
     for override in overrides:
         key, separator, value = override.partition("=")
         if not separator or not key.strip():
-            raise ConfigError(f"-C wants key=value, got '{override}'")
+            raise ConfigError(f"-C expects key=value, got '{override}'")
         given[key.strip()] = value.strip()
     if data is not None:
         given["path.data"] = str(data)
@@ -161,6 +167,7 @@ def load_config(
 
 
 def _read_file(path: Path, environment: Mapping[str, str]) -> dict[str, Any]:
+    """Return the settings of a YAML file by dotted name, with environment variables substituted."""
     import yaml  # most nodes have no file
 
     try:
@@ -176,6 +183,7 @@ def _read_file(path: Path, environment: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _flatten(tree: Mapping[Any, Any], prefix: str = "") -> list[tuple[str, Any]]:
+    """Return the leaves of a nested mapping as (dotted name, value) pairs."""
     flat: list[tuple[str, Any]] = []
     for key, value in tree.items():
         name = f"{prefix}{key}"
@@ -187,6 +195,8 @@ def _flatten(tree: Mapping[Any, Any], prefix: str = "") -> list[tuple[str, Any]]
 
 
 def _substitute(value: Any, environment: Mapping[str, str]) -> Any:
+    """Replace each ``${NAME}`` in a string by the environment variable. Raise ConfigError if it is not set."""
+
     def variable(match: re.Match[str]) -> str:
         if match[1] not in environment:
             raise ConfigError(f"environment variable {match[1]} is not set")
@@ -196,6 +206,7 @@ def _substitute(value: Any, environment: Mapping[str, str]) -> Any:
 
 
 def _build(given: Mapping[str, Any]) -> NodeConfig:
+    """Parse raw settings into a NodeConfig. Raise ConfigError for an unknown name or an invalid value."""
     values: dict[str, Any] = {"given": dict(given)}
     attributes: dict[str, str] = {}
     unused: list[str] = []
@@ -233,7 +244,10 @@ def _build(given: Mapping[str, Any]) -> NodeConfig:
 
 
 def _checked_coordination(given: Mapping[str, float]) -> Mapping[str, float]:
-    """Timings that contradict each other are refused here, where their names are known."""
+    """Return the coordination timings unchanged, or raise ConfigError if they contradict each other.
+
+    The check is done here because the message needs the names of the settings.
+    """
     publish_s, lag_s = given.get("publish_timeout_s", 5.0), given.get("lag_timeout_s", 15.0)
     if not 0.5 < publish_s < lag_s:
         raise ConfigError(
@@ -271,6 +285,7 @@ def _networks(name: str, value: Any) -> tuple[str, ...]:
 
 
 def _names(name: str, value: Any) -> tuple[str, ...]:
+    """Parse a YAML list or a comma-separated string into a tuple of strings."""
     parts = value if isinstance(value, list) else str(value).strip("[]").split(",")
     return tuple(text for text in (str(part).strip().strip("\"'") for part in parts) if text)
 
@@ -291,6 +306,7 @@ def _paths(name: str, value: Any) -> tuple[Path, ...]:
 
 
 def _host(name: str, value: Any) -> str:
+    """Parse a bind address, translating ``_local_``, ``_site_`` and ``_global_`` to IP addresses."""
     host = _text(name, value)
     return {"_local_": "127.0.0.1", "_site_": "0.0.0.0", "_global_": "0.0.0.0"}.get(host, host)
 
@@ -305,6 +321,7 @@ _UNITS: Final = {"": 1, "b": 1, "kb": 1024, "mb": 1024**2, "gb": 1024**3}
 
 
 def _bytes(name: str, value: Any) -> int:
+    """Parse a size such as ``100mb`` into bytes."""
     match = re.fullmatch(r"([0-9]{1,18})\s*([a-z]*)", str(value).strip().lower())
     if match is None or match[2] not in _UNITS:
         raise ConfigError(f"setting [{name}] must be a size like 100mb, got [{value}]")
@@ -331,6 +348,7 @@ _DURATIONS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.
 
 
 def _seconds(name: str, value: Any) -> float:
+    """Parse a positive duration such as ``500ms`` into seconds."""
     match = re.fullmatch(r"(\d+(?:\.\d+)?)\s*(ms|s|m|h|d)", str(value).strip().lower())
     if match is None or float(match[1]) <= 0:
         raise ConfigError(f"setting [{name}] must be a duration above zero like 500ms or 10s, got [{value}]")
@@ -384,13 +402,14 @@ def _ratio(name: str, value: Any) -> float:
 
 
 def _count(name: str, value: Any) -> int:
+    """Parse a non-negative integer of at most nine digits."""
     if not re.fullmatch(r"[0-9]{1,9}", str(value).strip()):
         raise ConfigError(f"setting [{name}] must be a whole number of at most nine digits, got [{value}]")
     return int(value)
 
 
 def _nodes(name: str, value: Any) -> int | None:
-    """-1 is the default: not set."""
+    """Parse a number of nodes. Return None for -1, the default, which means "not set"."""
     return None if str(value).strip() == "-1" else _count(name, value)
 
 
@@ -399,6 +418,7 @@ def _pause(name: str, value: Any) -> float:
 
 
 def _characters(name: str, value: Any) -> int:
+    """Parse a length in characters, which must be at least 1."""
     count = _count(name, value)
     if not count:
         raise ConfigError(f"setting [{name}] must be at least 1, got [{value}]")
@@ -471,7 +491,7 @@ _READERS: Final[dict[str, tuple[str, Any]]] = {
     "http.max_content_length": ("http_max_content_length", _body_bytes),
 }
 
-#: Timings of coordination: setting → (field of ``CoordinationSettings``, reader).
+#: The coordination timings: setting → (field of ``CoordinationSettings``, parser).
 _COORDINATION: Final[dict[str, tuple[str, Any]]] = {
     "cluster.election.initial_timeout": ("election_initial_timeout_s", _seconds),
     "cluster.election.back_off_time": ("election_back_off_s", _seconds),
@@ -488,7 +508,7 @@ _COORDINATION: Final[dict[str, tuple[str, Any]]] = {
     "cluster.auto_shrink_voting_configuration": ("auto_shrink", _boolean),
 }
 
-#: How many nodes are waited for after a full restart: setting → (field of ``GatewayOptions``, reader).
+#: Settings for how many nodes to wait for after a full restart: setting → (field of ``GatewayOptions``, parser).
 _GATEWAY: Final[dict[str, tuple[str, Any]]] = {
     "gateway.expected_data_nodes": ("expected_data_nodes", _nodes),
     "gateway.expected_nodes": ("expected_nodes", _nodes),
@@ -497,7 +517,7 @@ _GATEWAY: Final[dict[str, tuple[str, Any]]] = {
     "gateway.recover_after_time": ("recover_after_time_s", _pause),
 }
 
-#: What a reader takes, for people.
+#: A human-readable description of the values that each parser accepts.
 _TYPES: Final[dict[Any, str]] = {
     _text: "text", _boolean: "boolean", _networks: "networks", _names: "list", _ports: "ports", _port: "port", _path: "path",
     _paths: "paths", _host: "host", _discovery_type: "zen, single-node", _memory_bytes: "size", _body_bytes: "size", _seconds: "time",
@@ -507,6 +527,6 @@ _TYPES: Final[dict[Any, str]] = {
 
 
 def node_settings() -> Iterator[tuple[str, str, str]]:
-    """Name, type, and the field that holds it."""
+    """Yield the name, the type description and the configuration field of every node setting."""
     for name, (target, read) in (_READERS | _COORDINATION | _GATEWAY).items():
         yield name, _TYPES[read], target

@@ -1,14 +1,16 @@
-"""Every error a client, a peer or a retry loop can meet, with its codes.
+"""Defines every error that a client, a peer or a retry loop can receive, with its codes.
 
-Three kinds, and only the first is ever shown to a client as it is:
+There are three kinds, and only the first reaches a client unchanged:
 
-* **Told to the client**: subclasses of :class:`CrateError`. Each carries CrateDB's error code (the HTTP status is its
-  first three digits), PostgreSQL's SQLSTATE and the class name that CrateDB prints in front of the message. Where
-  CrateDB answers ``XX000`` for something PostgreSQL has a code for, PostgreSQL's code is used.
-* **Expected conditions**: subclasses of :class:`Condition`; caught where the retry or report policy lives.
-* **Bugs**: everything else. The job edge logs them with a traceback and answers :class:`InternalError`.
+- **Client errors** are subclasses of :class:`CrateError`. Each has CrateDB's error code (its first three digits are the
+  HTTP status), PostgreSQL's SQLSTATE, and the class name that CrateDB prints before the message. Where CrateDB returns
+  ``XX000`` and PostgreSQL has a specific code, PostgreSQL's code is used.
+- **Expected conditions** are subclasses of :class:`Condition`. The code that decides whether to retry or report catches
+  them.
+- **Bugs** are all other exceptions. The code that runs the job logs them with a traceback and returns
+  :class:`InternalError`.
 
-Only this module knows codes; only ``protocols`` knows how they look on the wire. Names and codes: CrateDB's
+Only this module defines codes, and only ``protocols`` encodes them for the wire. Names and codes come from CrateDB's
 ``HttpErrorStatus`` and ``PGErrorStatus`` (docs: interfaces/http, "Error codes").
 """
 
@@ -18,9 +20,9 @@ from typing import ClassVar, Final
 
 
 class CrateError(Exception):
-    """An error told to the client: a message, CrateDB's code, PostgreSQL's SQLSTATE.
+    """An error that is reported to the client, with a message, CrateDB's code and PostgreSQL's SQLSTATE.
 
-    ``position`` is the 1-based character position in the statement, if the error has a place there.
+    ``position`` is the 1-based character position of the error in the statement, if it has one.
     """
 
     code: ClassVar[int] = 5000
@@ -35,12 +37,12 @@ class CrateError(Exception):
 
     @property
     def http_status(self) -> int:
-        """The HTTP status: the first three digits of the code."""
+        """Return the HTTP status, which is the first three digits of the code."""
         return int(str(self.code)[:3])
 
     @property
     def labelled(self) -> str:
-        """``Name[message]``, as CrateDB prints it over HTTP."""
+        """Return ``Name[message]``, as CrateDB prints the error over HTTP."""
         return f"{self.label}[{self.message}]"
 
 
@@ -52,7 +54,7 @@ class BadRequest(CrateError):
 
 
 class BadCopyFileFormat(BadRequest):
-    """A file for COPY FROM whose contents are not what its format has."""
+    """The contents of a COPY FROM file do not match its format."""
 
     sqlstate = "22P04"
 
@@ -64,7 +66,7 @@ class ParsingError(CrateError):
 
 
 class SQLParseError(CrateError):
-    """A statement that parses but cannot be right (CrateDB's SQLParseException)."""
+    """A statement is syntactically correct but invalid (CrateDB's SQLParseException)."""
 
     code, sqlstate, label = 4000, "42601", "SQLParseException"
 
@@ -78,7 +80,7 @@ class StatementTooComplex(SQLParseError):
 
 
 class RequestError(CrateError):
-    """An HTTP body that is no request (CrateDB's SQLParseSourceException)."""
+    """An HTTP body is not a valid request (CrateDB's SQLParseSourceException)."""
 
     code, sqlstate, label = 4000, "08P01", "SQLParseSourceException"
 
@@ -96,19 +98,19 @@ class ColumnValidation(CrateError):
 
 
 class ConversionError(SQLParseError):
-    """A constant that cannot be cast to the type wanted."""
+    """A constant cannot be cast to the required type."""
 
     sqlstate = "22P02"
 
 
 class ValueConversionError(CrateError):
-    """A value of a row that cannot be cast to the type wanted."""
+    """A value in a row cannot be cast to the required type."""
 
     code, sqlstate, label = 4000, "22P02", "ConversionException"
 
 
 class NotUtf8(SQLParseError):
-    """A text with bytes that stand for no character."""
+    """A string is not valid UTF-8."""
 
     sqlstate = "22021"
 
@@ -126,7 +128,7 @@ class TypeMismatch(SQLParseError):
 
 
 class GroupingError(SQLParseError):
-    """A column or an aggregate where the groups have no value for it."""
+    """A column or an aggregate is used where the grouping does not allow it."""
 
     sqlstate = "42803"
 
@@ -144,7 +146,7 @@ class UnsupportedFeature(CrateError):
 
 
 class FunctionUnknown(UnsupportedFeature):
-    """``Unknown function: f(…)`` and ``Invalid arguments in: f(…) with (…)``."""
+    """No function matches a call: ``Unknown function: f(…)`` or ``Invalid arguments in: f(…) with (…)``."""
 
     sqlstate, label = "42883", "UnsupportedFunctionException"
 
@@ -193,13 +195,13 @@ class RelationClosed(CrateError):
 
 
 class ClusterBlock(CrateError):
-    """An operation refused by a block: no master, disk full, table read-only."""
+    """An operation is blocked because there is no master, a disk is full or the table is read-only."""
 
     code, sqlstate, label = 4030, "55000", "ClusterBlockException"
 
 
 class PartitionBlocked(CrateError):
-    """An operation that a block of a single partition refuses (``blocks.*``)."""
+    """An operation is blocked by a ``blocks.*`` setting of a single partition."""
 
     code, sqlstate, label = 4035, "55000", "ClusterBlockException"
 
@@ -252,7 +254,7 @@ class ResourceUnknown(CrateError):
 
 
 class ResizeFailed(CrateError):
-    """A table did not get another number of shards; it is as it was."""
+    """The number of shards of a table could not be changed. The table is unchanged."""
 
     code, sqlstate, label = 5000, "55000", "IllegalStateException"
 
@@ -274,7 +276,7 @@ class SubscriptionAlreadyExists(CrateError):
 
 
 class SubscriptionRefused(CrateError):
-    """A connection string that is wrong, or a publisher that answers with an error."""
+    """The connection string of a subscription is invalid, or the publisher returned an error."""
 
     code, sqlstate, label = 5000, "22023", "CreateSubscriptionException"
 
@@ -329,7 +331,7 @@ class PartitionAlreadyExists(CrateError):
 
 
 class RestoreIncompatible(CrateError):
-    """A partition of a snapshot whose columns are not those of the table that it would become part of."""
+    """A partition cannot be restored because its columns differ from those of the target table."""
 
     code, sqlstate, label = 40911, "42804", "TableSchemaIncompatibleException"
 
@@ -353,11 +355,11 @@ class TooManyRequests(CrateError):
 
 
 class InternalError(CrateError):
-    """A bug. The message names the job so that the log can be searched; it never shows engine text."""
+    """A bug. The message names the job, so that the log can be searched, and never includes text from the engine."""
 
 
 class EngineError(CrateError):
-    """An error of the local operators that has no better class."""
+    """An error from the local query engine that no more specific class covers."""
 
     label = "SQLExecutionException"
 
@@ -377,19 +379,19 @@ class ServerAlreadyExists(CrateError):
 
 
 class ScriptFailed(CrateError):
-    """A user's function has raised an error, or cannot be compiled."""
+    """A user-defined function raised an error or cannot be compiled."""
 
     code, sqlstate, label = 5000, "38000", "ScriptException"
 
 
 class ScriptStopped(ScriptFailed):
-    """It has reached a limit or crashed. That ends its statement, not only one row."""
+    """A user-defined function exceeded a limit or crashed. This fails the whole statement, not just one row."""
 
     sqlstate = "54000"
 
 
 class RemoteFailed(CrateError):
-    """A server with files, or another database, cannot be reached or refuses."""
+    """A remote file server or database is unreachable or refused the request."""
 
     code, sqlstate, label = 5000, "HV000", "RemoteServerException"
 
@@ -407,25 +409,25 @@ class RepositoryFailed(CrateError):
 
 
 class RepositoryUnverified(CrateError):
-    """Some nodes cannot use a repository."""
+    """Some nodes cannot access a repository."""
 
     code, sqlstate, label = 5006, "58030", "RepositoryVerificationException"
 
 
 class RepositoryInUse(CrateError):
-    """A snapshot is just being made in it, or restored from it."""
+    """A snapshot is being written to the repository or restored from it."""
 
     code, sqlstate, label = 5000, "55006", "IllegalStateException"
 
 
 class SnapshotFailed(CrateError):
-    """A snapshot that was waited for holds nothing; the message gives the reason."""
+    """A snapshot that the client waited for failed and holds no data. The message gives the reason."""
 
     code, sqlstate, label = 5004, "58030", "CreateSnapshotException"
 
 
 class RestoreFailed(CrateError):
-    """A snapshot cannot be restored, or was not; the message gives the reason, and what to do next."""
+    """A restore was refused or failed. The message gives the reason and what to do next."""
 
     code, sqlstate, label = 5000, "58030", "SnapshotRestoreException"
 
@@ -435,7 +437,7 @@ class RestoredSnapshotUnknown(RestoreFailed):
 
 
 class RowOverflow(CrateError):
-    """Overflow or division by zero met while rows are read (a constant one is a SQLParseError)."""
+    """An overflow or division by zero occurred while processing rows. In a constant it is a SQLParseError instead."""
 
     code, sqlstate, label = 5000, "22003", "ArithmeticException"
 
@@ -445,7 +447,7 @@ class RowDivisionByZero(RowOverflow):
 
 
 class CardinalityViolation(CrateError):
-    """A scalar subquery that gave more than one row."""
+    """A scalar subquery returned more than one row."""
 
     code, sqlstate, label = 4004, "21000", "UnsupportedFeatureException"
 
@@ -461,7 +463,7 @@ class JobKilled(CrateError):
 
 
 class StatementTimeout(JobKilled):
-    """``statement_timeout`` passed; the class is its own because clients retry it differently."""
+    """A statement exceeded ``statement_timeout``. This is a separate class because clients retry it differently."""
 
 
 class ShardUnavailable(CrateError):
@@ -477,11 +479,11 @@ class ShardFailed(CrateError):
 
 
 class CopiesBehind(ShardUnavailable):
-    """Replicas do not have what they should have by now, so nobody may see it yet; it is tried again."""
+    """Replicas have not received an operation in time, so it cannot be made visible yet. The request is retried."""
 
 
 class PrimaryResigned(CopiesBehind):
-    """Another copy leads now, and says what is confirmed: ask there."""
+    """The primary was demoted. Retry on the new primary, which decides what counts as replicated."""
 
 
 class DiskFull(CrateError):
@@ -489,13 +491,13 @@ class DiskFull(CrateError):
 
 
 class NotJoined(CrateError):
-    """This node has not joined a cluster yet, so it cannot know what exists."""
+    """This node has not joined a cluster yet, so it has no catalog."""
 
     code, sqlstate, label = 5030, "57P03", "ClusterNotJoinedException"
 
 
 class NodeStopping(CrateError):
-    """The node is being stopped by its operator; another one will answer."""
+    """The node is shutting down. The client should use another node."""
 
     code, sqlstate, label = 5030, "57P01", "NodeStoppingException"
 
@@ -506,7 +508,7 @@ class TemporaryRelationLost(CrateError):
     code, sqlstate, label = 5030, "57P01", "TemporaryRelationLostException"
 
 
-#: What clients are told that want something changed while there is no master.
+#: The message for a client that requests a change while there is no master.
 NO_MASTER: Final = "Master is not discovered: blocked by [SERVICE_UNAVAILABLE/2/no master], reads go on"
 
 
@@ -519,13 +521,13 @@ class NodeUnavailable(CrateError):
 
 
 class PublicationTimeout(CrateError):
-    """The cluster did not confirm a state change in time; the outcome is unknown."""
+    """The cluster did not acknowledge a cluster state change in time. The outcome is unknown."""
 
     code, sqlstate, label = 5034, "40003", "ProcessClusterEventTimeoutException"
 
 
 class OutcomeUnknown(CrateError):
-    """The connection to the node doing the work broke; it may or may not have been done."""
+    """The connection to the node that was doing the work broke. The work may or may not have been done."""
 
     code, sqlstate, label = 5030, "40003", "NodeDisconnectedException"
 
@@ -534,7 +536,7 @@ class OutcomeUnknown(CrateError):
 
 
 class BadCopyData(CrateError):
-    """What a client sends for COPY is not in the format that the statement names."""
+    """The COPY data from a client is not in the format that the statement specifies."""
 
     code, sqlstate, label = 4000, "22P04", "SQLParseException"
 
@@ -568,36 +570,36 @@ class CursorIsForwardOnly(SQLParseError):
 
 
 class ReadOnlyTransaction(SQLParseError):
-    """A write in a block that was begun READ ONLY."""
+    """A write was attempted in a READ ONLY transaction block."""
 
     sqlstate = "25006"
 
 
 class SavepointUnknown(SQLParseError):
-    """No savepoint of the block has that name."""
+    """The transaction block has no savepoint with the given name."""
 
     sqlstate = "3B001"
 
 
 class NoTemporarySchema(UnsupportedFeature):
-    """The session has no schema for temporary tables; one that may have it makes it and tries again."""
+    """The session has no schema for temporary tables. A session that is allowed one creates it and retries."""
 
 
 class SequenceExhausted(SQLParseError):
-    """A sequence has given its last number."""
+    """A sequence has no values left."""
 
     sqlstate = "2200H"
 
 
 class NothingDrawn(SQLParseError):
-    """``currval`` or ``lastval`` before the first ``nextval`` of the session."""
+    """``currval`` or ``lastval`` was called before the session's first ``nextval``."""
 
     label = "IllegalStateException"
     sqlstate = "55000"
 
 
 class GeneratedAlways(SQLParseError):
-    """A value for a column that is GENERATED ALWAYS AS IDENTITY."""
+    """A statement supplies a value for a column that is GENERATED ALWAYS AS IDENTITY."""
 
     sqlstate = "428C9"
 
@@ -609,18 +611,18 @@ class InFailedTransaction(CrateError):
 # --- expected conditions ---------------------------------------------------------------------------------------------
 
 
-#: Why a statement was stopped whose client went away; seen in sys.jobs_log only.
+#: The reason recorded for a statement that was cancelled because its client disconnected. Only sys.jobs_log shows it.
 CLIENT_HUNG_UP: Final = "Job killed. client disconnected"
 
 
 class Condition(Exception):
-    """Something that happens in a healthy cluster; caught where the policy for it lives, never shown raw."""
+    """An expected event in a healthy cluster. The code that retries or reports it catches it; clients never see it."""
 
 
 class PeerUnavailable(Condition):
-    """The node is not connected, or its connection broke with the request in flight.
+    """A peer node is not connected, or its connection broke while the request was in flight.
 
-    ``sent`` tells whether the request may have reached the peer (outcome unknown) or surely has not.
+    ``sent`` is True if the request may have reached the peer, so that the outcome is unknown.
     """
 
     def __init__(self, node_id: str, *, sent: bool) -> None:
@@ -630,15 +632,18 @@ class PeerUnavailable(Condition):
 
 
 class RequestTimeout(Condition):
-    """A request to a peer passed its deadline; whether it was done is unknown."""
+    """A request to a peer timed out. It may or may not have been executed."""
 
 
 class StaleRouting(Condition):
-    """The node asked does not hold the shard (any more): wait for a newer cluster state and route again."""
+    """The receiving node does not hold the shard, or no longer does. Wait for a newer cluster state and route again."""
 
 
 def first_cause(raised: BaseException) -> BaseException:
-    """Of a group: the first error meant for clients, else the first of all."""
+    """Return the exception to report for an exception group: its first CrateError, or else its first exception.
+
+    An exception that is not a group is returned unchanged.
+    """
     if not isinstance(raised, BaseExceptionGroup):
         return raised
     causes = [first_cause(member) for member in raised.exceptions]
@@ -646,21 +651,25 @@ def first_cause(raised: BaseException) -> BaseException:
 
 
 def _all_client_errors(root: type[CrateError] = CrateError) -> tuple[type[CrateError], ...]:
+    """Return ``root`` and all of its direct and indirect subclasses."""
     found: list[type[CrateError]] = [root]
     for subclass in root.__subclasses__():
         found.extend(_all_client_errors(subclass))
     return tuple(found)
 
 
-#: Class name → class: how an error keeps its class on the way from one node to another.
+#: The client error classes by name, so that an error keeps its class when it is sent to another node.
 CLIENT_ERRORS: Final[dict[str, type[CrateError]]] = {cls.__name__: cls for cls in _all_client_errors()}
 
 
 def error_to_wire(error: CrateError) -> tuple[str, str]:
-    """The error as (class name, message), for another node."""
+    """Return the error as (class name, message), for sending to another node."""
     return type(error).__name__, error.message
 
 
 def error_from_wire(name: str, message: str) -> CrateError:
-    """The error another node raised; an unknown class (a newer node) becomes an InternalError with the same text."""
+    """Rebuild an error that another node raised.
+
+    An unknown class name, from a newer node, gives an InternalError with the same message.
+    """
     return CLIENT_ERRORS.get(name, InternalError)(message)

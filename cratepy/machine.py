@@ -1,17 +1,18 @@
-"""What this process may use of the machine: processors, memory, file descriptors.
+"""Determines the processors, memory and file descriptors that this process may use.
 
-In: the kernel's files. Out: numbers. The only module that asks for them: a container sees the whole machine in the usual
-places, while its own limits stand in control groups, and whoever sizes a pool by the machine is killed for it.
+No other module asks the kernel for them. In a container the usual interfaces report the whole machine while the real
+limits are in control groups, and a process that sizes its pools by the machine gets killed.
 
-A group's limit holds for all groups below it, so the smallest from the process's own group up to the mount counts (kernel
-documentation: admin-guide/cgroup-v2, "Resource Distribution Models"; admin-guide/cgroup-v1/memory, "Hierarchy support").
+A group's limit applies to all groups below it, so the effective limit is the smallest one between the process's own
+group and the mount point (kernel documentation: admin-guide/cgroup-v2, "Resource Distribution Models";
+admin-guide/cgroup-v1/memory, "Hierarchy support").
 
-======== ================================ =====================================
-version  memory                           processors
-======== ================================ =====================================
-2        ``memory.max``, ``memory.high``  ``cpu.max``: quota and period, µs
-1        ``memory.limit_in_bytes``        ``cpu.cfs_quota_us``, ``…period_us``
-======== ================================ =====================================
+  ======== ================================ =====================================
+  version  memory                           processors
+  ======== ================================ =====================================
+  2        ``memory.max``, ``memory.high``  ``cpu.max``: quota and period, µs
+  1        ``memory.limit_in_bytes``        ``cpu.cfs_quota_us``, ``…period_us``
+  ======== ================================ =====================================
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from typing import Final
 from cratepy import limits
 
 _ROOT: Final = Path("/")
-#: netdevice(7): the address of an interface.
+#: The ioctl that returns the address of an interface (netdevice(7)).
 _SIOCGIFADDR: Final = 0x8915
 #: A line of /proc/self/cgroup (cgroups(7)); version 2 names no controllers.
 _GROUP: Final = re.compile(r"\d+:(?P<controllers>[^:]*):(?P<path>/.*)")
@@ -41,18 +42,20 @@ _MOUNT: Final = re.compile(r"\d+ \d+ \S+ (?P<root>\S+) (?P<point>\S+) .* - cgrou
 
 
 def processors(root: Path = _ROOT) -> int:
-    """How many threads can compute at the same time: by affinity and by quota, at least one."""
+    """Return the number of usable processors, limited by CPU affinity and the cgroup quota, and at least 1."""
     allowed = len(os.sched_getaffinity(0))
     return max(1, math.ceil(min(allowed, _smallest(root, "cpu", _cpu_quota))))
 
 
 def processor_seconds() -> tuple[float, float]:
-    """What the calling thread and the whole process have computed since they began."""
+    """Return the CPU seconds used so far by the calling thread and by the whole process."""
     return time.thread_time(), time.process_time()
 
 
 def memory_bytes(root: Path = _ROOT, *, limit: int = 0) -> int:
-    """The memory that this process can have before the kernel throttles or kills it; no more than a ``limit`` above 0."""
+    """Return the memory that this process can use before the kernel throttles or kills it, capped by a positive
+    ``limit``.
+    """
     installed = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return int(min(installed, limit or installed, _smallest(root, "memory", _memory_limit)))
 
@@ -64,7 +67,10 @@ def private_memory_bytes() -> int:
 
 
 def outer_address() -> str:
-    """An IPv4 address at which other machines may reach this one: of the default route's interface, else of any; else loopback."""
+    """Return an IPv4 address at which other machines can probably reach this one.
+
+    Prefer the interface of the default route, then any other interface, and fall back to the loopback address.
+    """
     names = [name for _, name in socket.if_nameindex()]
     with contextlib.suppress(OSError, IndexError):
         routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
@@ -75,16 +81,16 @@ def outer_address() -> str:
             try:
                 found = socket.inet_ntoa(fcntl.ioctl(asked, _SIOCGIFADDR, request)[20:24])
             except OSError:
-                continue  # It has none.
+                continue  # The interface has no IPv4 address.
             if not found.startswith("127."):
                 return found
     return "127.0.0.1"
 
 
 def raise_descriptor_limit() -> int:
-    """Take as many file descriptors as the system lets this process have; returns their number.
+    """Raise the soft limit on open files to the hard limit, and return that limit.
 
-    The usual soft limit, 1,024, is there for programs that call ``select``; nothing here does.
+    The usual soft limit of 1,024 protects programs that call ``select``, which nothing here does.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
@@ -93,9 +99,9 @@ def raise_descriptor_limit() -> int:
 
 
 def is_among_last(descriptor: int) -> bool:
-    """Whether a descriptor that was just opened is one of those that logs and segments need.
+    """Return True if a newly opened descriptor is in the range reserved for translogs and segments.
 
-    The lowest free number is always given (open(2)), so a high one says that nearly all are in use.
+    The kernel always assigns the lowest free number (open(2)), so a high one means that nearly all are in use.
     """
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return limit != resource.RLIM_INFINITY and descriptor >= limit - min(limits.DESCRIPTORS_KEPT, limit // 4)
@@ -105,12 +111,13 @@ def is_among_last(descriptor: int) -> bool:
 
 
 def _smallest(root: Path, controller: str, limit_of: Callable[[Path], float]) -> float:
-    """The smallest limit of all groups this process is in; infinity if there is none."""
+    """Return the smallest limit of the process's control groups and their ancestors, or infinity if there is none."""
     found = [limit_of(group) for mount, own in _groups(root, controller) for group in _upwards(mount, own)]
     return min(found, default=math.inf)
 
 
 def _upwards(mount: Path, own: Path) -> Iterator[Path]:
+    """Yield the directory ``own`` and each of its parents up to and including ``mount``."""
     group = own
     while group != mount:
         yield group
@@ -119,7 +126,7 @@ def _upwards(mount: Path, own: Path) -> Iterator[Path]:
 
 
 def _groups(root: Path, controller: str) -> Iterator[tuple[Path, Path]]:
-    """Mount points and this process's directories below them, of version 2 and of the controller in version 1."""
+    """Yield (mount point, this process's cgroup directory) for cgroup v2 and for the v1 hierarchy of ``controller``."""
     own: dict[str, str] = {}
     for line in _lines(root / "proc/self/cgroup"):
         if group := _GROUP.fullmatch(line):
@@ -135,7 +142,10 @@ def _groups(root: Path, controller: str) -> Iterator[tuple[Path, Path]]:
 
 
 def _below(mount: Path, path: PurePosixPath, mount_root: PurePosixPath) -> Path:
-    """A container often sees its own group as the whole tree, and the path as it is outside: then the mount is the group."""
+    """Return the directory of the cgroup ``path`` under ``mount``, or ``mount`` itself if there is no such directory.
+
+    A container often has its own group mounted as the whole tree while /proc reports the host's path.
+    """
     if not path.is_relative_to(mount_root) or ".." in path.parts:
         return mount
     own = mount / path.relative_to(mount_root)
@@ -143,19 +153,20 @@ def _below(mount: Path, path: PurePosixPath, mount_root: PurePosixPath) -> Path:
 
 
 def _unescaped(field: str) -> str:
-    r"""Blanks, tabs, newlines and backslashes are octal there: ``\040``."""
+    """Decode the octal escapes that mountinfo uses for spaces, tabs, newlines and backslashes."""
     return field.encode().decode("unicode_escape") if "\\" in field else field
 
 
 def _lines(path: Path) -> list[str]:
+    """Return the lines of a file, or an empty list if it cannot be read."""
     try:
         return path.read_text(encoding="utf-8", errors="replace").splitlines()
     except OSError:
-        return []  # no such system, or nothing to see for us: then the machine is the limit
+        return []  # No cgroups, or no access to them: the machine's own size is the limit.
 
 
 def _number(path: Path) -> float:
-    """A file with one limit; infinity if there is none."""
+    """Read a limit from a cgroup file. Return infinity if the file is missing or sets no limit."""
     text = " ".join(_lines(path)).strip()
     return int(text) if text.isdecimal() and int(text) > 0 else math.inf
 
@@ -165,7 +176,7 @@ def _memory_limit(group: Path) -> float:
 
 
 def _cpu_quota(group: Path) -> float:
-    """Processors' worth of time; infinity without a limit: ``max`` in version 2, -1 in version 1."""
+    """Return a cgroup's CPU quota as a number of processors, or infinity if it has none (``max`` in v2, -1 in v1)."""
     quota, _, period = " ".join(_lines(group / "cpu.max")).partition(" ")
     if quota.isdecimal() and period.strip().isdecimal():
         return int(quota) / max(1, int(period))

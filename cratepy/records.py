@@ -1,9 +1,11 @@
-"""``dataclass`` as the standard library's, made in a quarter of the time: a start makes 170 of them.
+"""Provides a ``dataclass`` decorator that builds a class in a quarter of the standard one's time.
 
-In: a class, and of the arguments of :func:`dataclasses.dataclass` those that are used here. Out: what the standard one would
-make (fields, slots, ``__match_args__``, ``replace`` and ``fields`` of :mod:`dataclasses` work on it). The standard one writes
-the text of five or six methods for each class and compiles each by itself, which was 0.15 s of the 0.55 s of CPU that the
-imports of a node take; here only ``__init__`` is text, the others are closures over the names of the fields.
+A node defines 170 dataclasses at startup. The standard decorator generates and compiles the source of five or six
+methods for each, which took 0.15 s of the 0.55 s of CPU spent on imports. Here only ``__init__`` is compiled, and the
+other methods are closures over the field names.
+
+Only the arguments of :func:`dataclasses.dataclass` that this project uses are supported. The result is a normal
+dataclass: slots, ``__match_args__``, ``dataclasses.replace`` and ``dataclasses.fields`` work on it.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ else:
     def dataclass(
         cls: type | None = None, /, *, frozen: bool = False, slots: bool = False, kw_only: bool = False
     ) -> Any:
-        """Decorate a class, with arguments or without."""
+        """Turn a class into a dataclass. Use it as a decorator, with or without arguments."""
 
         def decorate(decorated: type) -> type:
             return _made(decorated, is_frozen=frozen, has_slots=slots, is_kw_only=kw_only)
@@ -55,6 +57,7 @@ def _made(cls: type, *, is_frozen: bool, has_slots: bool, is_kw_only: bool) -> t
 
 
 def _add(cls: type[Any], name: str, method: Any) -> None:
+    """Attach a function to a class as the method ``name``."""
     method.__name__ = name
     method.__qualname__ = f"{cls.__qualname__}.{name}"
     method.__module__ = cls.__module__
@@ -65,7 +68,10 @@ _Fields = tuple[dataclasses.Field[Any], ...]
 
 
 def _initializer(cls: type, fields: _Fields, *, is_frozen: bool, has_slots: bool) -> Any:
-    """The one method that is text: arguments by position and by name, and their defaults, are quickest that way."""
+    """Generate and compile the ``__init__`` of a dataclass.
+
+    Only this method is compiled from source, because that is the fastest way to handle arguments and defaults.
+    """
     scope: dict[str, Any] = {"_record_set": object.__setattr__, "_record_missing": dataclasses.MISSING}
     positional, named, body = ["self"], ["*"], []
     for field in fields:
@@ -96,7 +102,7 @@ def _initializer(cls: type, fields: _Fields, *, is_frozen: bool, has_slots: bool
 
 
 def _values(fields: _Fields) -> Callable[[Any], tuple[Any, ...]]:
-    """All values of an object as a tuple."""
+    """Return a function that returns the values of the given fields of an object as a tuple."""
     names = [field.name for field in fields]
     if len(names) > 1:
         return attrgetter(*names)
@@ -137,6 +143,7 @@ def _hash(fields: _Fields) -> Any:
 
 
 def _freeze(cls: type[Any], fields: _Fields) -> None:
+    """Make a class raise FrozenInstanceError when an attribute is set or deleted."""
     names = frozenset(field.name for field in fields)
 
     def refuse_setting(self: Any, name: str, value: object) -> None:
@@ -154,7 +161,10 @@ def _freeze(cls: type[Any], fields: _Fields) -> None:
 
 
 def _keep_copyable(cls: type, fields: _Fields) -> None:
-    """What copies and pickles restore, they would restore by setting attributes."""
+    """Add ``__getstate__`` and ``__setstate__`` to a frozen class with slots, so that it can be copied and pickled.
+
+    The default protocol restores an object by setting attributes, which a frozen class refuses.
+    """
     names = [field.name for field in fields]
 
     def state_of(self: Any) -> list[Any]:

@@ -1,6 +1,7 @@
-"""The order of IP addresses: by number, an IPv4 address as its IPv6 form (``::ffff:a.b.c.d``), as CrateDB's index has them.
+"""Compares IP addresses and tests them against CIDR blocks.
 
-One address at a time it is :func:`cratepy.model.addresses.address_order`; here are whole Arrow arrays.
+Addresses sort numerically, with an IPv4 address treated as its IPv6 form (``::ffff:a.b.c.d``), as in CrateDB's index.
+:func:`cratepy.model.addresses.address_order` gives the sort key of one address; this module handles Arrow arrays.
 """
 
 from __future__ import annotations
@@ -21,11 +22,12 @@ from cratepy.model.types import DataType
 
 
 def in_network(address: str, block: str) -> bool:
+    """Return True if the IP address is in the CIDR block."""
     return ipaddress.ip_address(address) in _network(block)
 
 
 def _network(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
-    """CIDR with a short IPv4 prefix allowed: ``192.168/16``."""
+    """Parse a CIDR block, which may have a short IPv4 prefix such as ``192.168/16``."""
     prefix, slash, length = block.partition("/")
     if slash and ":" not in prefix:
         prefix += ".0" * (3 - prefix.count("."))
@@ -36,7 +38,10 @@ def _network(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 
 
 def in_networks(addresses: Any, blocks: Any) -> Partly | None:
-    """:func:`in_network` of an array and one block of IPv4."""
+    """Test an array of addresses against one constant IPv4 CIDR block, or return None if this kernel does not apply.
+
+    Rows with IPv6 addresses are marked for the row-by-row fallback.
+    """
     block = only_value(blocks)
     if block is None or addresses.null_count == len(addresses) or (network := _network(block)).version != 4:
         return None
@@ -46,7 +51,7 @@ def in_networks(addresses: Any, blocks: Any) -> Partly | None:
 
 
 def _ipv4_numbers(addresses: Any) -> tuple[np.ndarray, np.ndarray]:
-    """The number of each address, and which are of IPv6 and so have none."""
+    """Return the addresses as 32-bit integers, and a mask of the IPv6 addresses, for which the integer is 0."""
     plain = plain_texts(addresses)
     is_ipv6 = pc.match_substring(plain, ":")
     octets = pc.split_pattern(pc.if_else(is_ipv6.fill_null(True), text("0.0.0.0"), plain), ".").flatten()
@@ -54,14 +59,17 @@ def _ipv4_numbers(addresses: Any) -> tuple[np.ndarray, np.ndarray]:
 
 
 def address_orders(addresses: Any) -> Any:
-    """``address_order`` of an array; each different address is looked at once."""
+    """Return the sort key of each IP address in an array, computing it once per distinct address."""
     encoded = addresses.cast(pa.string()).dictionary_encode()
     known = [None if address is None else address_order(address) for address in encoded.dictionary.to_pylist()]
     return pa.array(known, pa.string()).take(encoded.indices)
 
 
 def ordered_addresses(comparison: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
-    """The kernel of ``<``, ``<=``, ``>`` or ``>=``, by Arrow's name of it, for two addresses; None for other types."""
+    """Return a kernel factory for the Arrow comparison with this name (``less``, ``greater_equal`` …) on IP addresses.
+
+    The factory returns None for arguments of other types.
+    """
 
     def kernel(left: Any, right: Any) -> Any:
         compare = getattr(pc, comparison)
@@ -84,6 +92,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("ip -> text"),
         row=address_order,
         arrow=lambda _arguments, _result: lambda addresses: address_orders(addresses).cast(pa.string_view()),
-        doc="what addresses are ordered by",
+        doc="the sort key of an IP address",
     ),
 )

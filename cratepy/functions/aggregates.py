@@ -1,11 +1,12 @@
-"""Aggregate functions: typing, and how the engine computes each.
+"""Declares the aggregate functions: their signatures and the engine SQL that computes them.
 
-``sql`` is a template over the rendered arguments; ``{args}`` are all of them and may be followed by the engine's
-``ORDER BY`` and ``FILTER`` where ``{order}`` and ``{filter}`` stand. Aggregates without a template are computed over the
-values of a group (``execution.engine.aggregation``, :mod:`cratepy.functions.array_collectors`).
+``sql`` is a template over the rendered arguments. ``{args}`` stands for all of them, and ``{order}`` and ``{filter}``
+mark where the engine's ``ORDER BY`` and ``FILTER`` go. An aggregate without a template is computed from the list of
+each group's values (``execution.engine.aggregation``, :mod:`cratepy.functions.array_collectors`).
 
-Source: CrateDB's aggregations. ``stddev`` is the sample's; sums of integers are exact and overflow as bigint;
-``count(DISTINCT …)`` and all others take DISTINCT. Beyond CrateDB: bool_and, bool_or, every, corr, covar, bit_and, bit_or, median.
+The functions follow CrateDB's. ``stddev`` is the sample standard deviation, integer sums are exact and overflow as
+bigint, and every aggregate accepts DISTINCT. Additions to CrateDB: bool_and, bool_or, every, corr, covar, bit_and,
+bit_or, median.
 """
 
 from __future__ import annotations
@@ -22,16 +23,18 @@ _PRIMITIVES: Final = (
     "timestamptz", "timestamp", "date", "numeric", "uuid", "time", "C",
 )  # fmt: skip
 _MEASURED: Final = ("double", "real", "byte", "smallint", "integer", "bigint", "timestamptz")
-#: What the engine's own min and max order as SQL does.
+#: The type kinds that the engine's built-in min and max order as SQL does.
 NATIVE_ORDER: Final = frozenset(
     {"byte", "smallint", "integer", "bigint", "text", "character", *ORDERED_AS_TEXT, "numeric", "date", "boolean"}
     | {"timestamp with time zone", "timestamp without time zone", "double precision", "real"}
 )
-#: What the engine tells apart as SQL does: it has addresses as texts, whose order is another one.
+#: The type kinds whose equality in the engine matches SQL's. IP addresses are strings there, so only their order
+#: differs.
 NATIVE_EQUALITY: Final = NATIVE_ORDER | {"ip"} | CONSTRUCTED_KINDS
 
 
 def _sum_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
+    """Return the engine SQL template for ``sum`` of this argument type, or None if the engine cannot compute it."""
     kind = arguments[0].kind
     if kind in ("byte", "smallint", "integer"):
         # 2^31 rows of 32-bit numbers fit 64 bits; no node holds more rows of one group.
@@ -47,27 +50,29 @@ def _sum_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
     return None
 
 
-#: 64-bit numbers in halves whose sums fit 64 bits (up to 2^31 rows), put together as decimals: exact, and four times
-#: faster than summing decimals.
+#: Sums bigints exactly by summing their high and low 32 bits separately (safe up to 2^31 rows) and combining the two
+#: sums as decimals. This is four times faster than summing decimals.
 SUM_OF_HALVES: Final = (
     "(CAST(sum({0} >> 32){filter} AS DECIMAL(20,0)) * CAST(4294967296 AS DECIMAL(10,0))"
     " + CAST(sum({0} & 4294967295){filter} AS DECIMAL(20,0)))"
 )
 
 
-#: The same of DISTINCT values, which may have a half in common, and of constants: the engine mistakes halves that are equal.
+#: Sums bigints as decimals. Needed for DISTINCT, where different values may share a half, and for constants, where the
+#: engine confuses equal halves.
 SUM_OF_WHOLES: Final = "sum({distinct}CAST({0} AS DECIMAL(38,0)){order}){filter}"
 
 
 def _exact_sum_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
+    """Return the engine SQL template for a sum that yields a decimal and so cannot overflow bigint."""
     return SUM_OF_HALVES if arguments[0].is_integer else "sum(CAST({0} AS DECIMAL(38,0))){filter}"
 
 
 def _decimal_sum(argument: DataType, result: DataType) -> str | None:
-    """Summed in a decimal that has room for the sum; None if no decimal is known to have it.
+    """Return the engine SQL template for summing a numeric, or None if no decimal type is known to hold the sum.
 
-    That decimal is the largest of its size: the engine gives a sum ten digits more than it has added, and those of sums that
-    it puts together itself (beside one of DISTINCT values) ten more again, when the types of the plan are settled.
+    The values are cast to the maximum precision of their decimal width. Otherwise the engine would add ten digits for
+    the sum, and ten more when it combines sums itself (next to a DISTINCT sum), after the plan's types are fixed.
     """
     digits, total = decimal_digits(argument), decimal_digits(result)
     if digits is None or total is None:
@@ -78,6 +83,7 @@ def _decimal_sum(argument: DataType, result: DataType) -> str | None:
 
 
 def _average_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
+    """Return the engine SQL template for ``avg`` of this argument type, or None if the engine cannot compute it."""
     kind = arguments[0].kind
     if kind in ("byte", "smallint", "integer", "bigint", "real", "double precision"):
         return "avg({distinct}CAST({0} AS DOUBLE){order}){filter}"
@@ -87,6 +93,8 @@ def _average_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | No
 
 
 def _extreme_sql(name: str) -> TemplateChooser:
+    """Return a template chooser for the aggregate ``name``, which is ``min`` or ``max``."""
+
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
         # SQL has no least object. The engine's groups use the least JSON text to pick one of several equal objects.
         is_native = arguments[0].kind in NATIVE_ORDER or arguments[0].kind in JSON_KINDS
@@ -96,6 +104,8 @@ def _extreme_sql(name: str) -> TemplateChooser:
 
 
 def _spread_sql(name: str) -> TemplateChooser:
+    """Return a template chooser for the engine's variance or standard deviation function ``name``."""
+
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
         kind = arguments[0].kind
         if kind == "numeric" or kind.startswith("timestamp"):
@@ -108,6 +118,7 @@ def _spread_sql(name: str) -> TemplateChooser:
 def _aggregate(
     name: str, *texts: str, sql: str | TemplateChooser | None = None, aliases: tuple[str, ...] = ()
 ) -> Declaration:
+    """Build the declaration of an aggregate from its signature strings."""
     return Declaration(name=name, aliases=aliases, signatures=signatures(*texts), sql=sql, takes_null=True)
 
 
@@ -120,7 +131,10 @@ def _logarithms_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
 
 
 def _logarithm(argument: DataType) -> str:
-    """Of 0 it is minus infinity, of less NaN; adding 0 makes 0 of -0."""
+    """Return the engine SQL template for the natural logarithm of the first argument.
+
+    The logarithm of 0 is minus infinity and that of a negative number is NaN. Adding 0.0 turns -0.0 into 0.0.
+    """
     number = "CAST({0} AS BIGINT)" if argument.is_timestamp else "{0}"
     return f"ln(CAST({number} AS DOUBLE) + 0.0)"
 
@@ -151,7 +165,7 @@ _PERCENTILE: Final = tuple(
         f"{kind},double[],double -> {result}[]",
     )
 )
-#: A character is ordered as text is, and so is NULL, whose order is never asked for.
+#: Signatures of min_by and max_by. A ``char`` sort key is ordered as text, and so is NULL, whose order never matters.
 _BY_ORDER: Final = tuple(f"A,{kind} -> A" for kind in _PRIMITIVES if kind != "char")
 _SUMS: Final = (
     "interval -> interval",

@@ -1,7 +1,7 @@
-"""Arithmetic operators: ``op_+ op_- op_* op_/ op_% op_^ op_negate`` and ``mod``.
+"""Implements the arithmetic operators ``op_+ op_- op_* op_/ op_% op_^ op_negate`` and ``mod``.
 
-Source: CrateDB's arithmetic functions. Integer overflow is an error, integer division truncates towards zero, floats follow
-IEEE 754, numerics are exact (a quotient and a root have 38 digits), timestamps add intervals by the calendar.
+They follow CrateDB. Integer overflow is an error, integer division truncates towards zero, and floats follow IEEE 754.
+Numerics are exact, except that a quotient or a root has 38 digits. Intervals are added to timestamps by the calendar.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _BOTH: Final = (
     "double,double -> double",
     "numeric,numeric -> numeric",
 )
-#: A date and a number of days; casts would make days of timestamps.
+#: Signatures for a date and a number of days. They allow no implicit casts, which would turn timestamps into days.
 _DATE_AND_DAYS: Final = signatures(*(f"date,{kind} -> date" for kind in INTEGER_DIGITS), is_strict=True)
 _DAYS_AND_DATE: Final = signatures(*(f"{kind},date -> date" for kind in INTEGER_DIGITS), is_strict=True)
 _WITH_INTERVAL: Final = (
@@ -70,7 +70,7 @@ _FLOATS: Final = frozenset({"real", "double precision"})
 
 
 def truncated_division(left: int, right: int) -> int:
-    """Division towards zero. Raises RowDivisionByZero."""
+    """Divide two integers, truncating towards zero. Raise RowDivisionByZero if ``right`` is 0."""
     if right == 0:
         raise RowDivisionByZero("/ by zero")
     quotient = abs(left) // abs(right)
@@ -78,10 +78,12 @@ def truncated_division(left: int, right: int) -> int:
 
 
 def _remainder(left: int, right: int) -> int:
+    """Return the integer remainder, with the sign of the dividend."""
     return left - right * truncated_division(left, right)
 
 
 def float_division(left: float, right: float) -> float:
+    """Divide two floats as IEEE 754 does: division by zero gives infinity or NaN."""
     if right != 0:
         return left / right
     if left == 0 or math.isnan(left):
@@ -96,6 +98,7 @@ def _float_remainder(left: float, right: float) -> float:
 
 
 def decimal_quotient(left: decimal.Decimal, right: decimal.Decimal) -> decimal.Decimal:
+    """Divide two decimals to 38 significant digits. Raise RowDivisionByZero if ``right`` is 0."""
     if right == 0:
         raise RowDivisionByZero("/ by zero")
     return _QUOTIENT.divide(left, right)
@@ -107,11 +110,12 @@ def _decimal_remainder(left: decimal.Decimal, right: decimal.Decimal) -> decimal
     return EXACT_CONTEXT.remainder(left, right)
 
 
-#: Work on them grows faster than their digits do.
+#: The operators whose cost grows faster than the number of digits.
 _LONG_WORK: Final = frozenset({"*", "%"})
 
 
 def _numeric_row(symbol: str) -> Callable[[str, str], str]:
+    """Return the row function of an arithmetic operator for two numerics, which are decimal strings."""
     compute = _DECIMAL[symbol]
     has_long_work = symbol in _LONG_WORK
 
@@ -119,7 +123,7 @@ def _numeric_row(symbol: str) -> Callable[[str, str], str]:
         first, second = decimal_of(left), decimal_of(right)
         if has_long_work and len(left) + len(right) > limits.NUMERIC_WORK_DIGITS_MAX:
             first, second = EXACT_CONTEXT.normalize(first), EXACT_CONTEXT.normalize(second)
-            # The digits of a quotient are computed, too, to have its remainder.
+            # Computing a remainder also computes the digits of the quotient.
             quotient = max(first.adjusted() - second.adjusted(), 0) if symbol == "%" else 0
             refuse_long_work(symbol, len(first.as_tuple().digits) + len(second.as_tuple().digits) + quotient)
         return numeric_text(compute(first, second))
@@ -128,6 +132,7 @@ def _numeric_row(symbol: str) -> Callable[[str, str], str]:
 
 
 def refuse_long_work(symbol: str, digits: float) -> None:
+    """Raise RowOverflow if a numeric operation would process more digits than the limit allows."""
     if digits > limits.NUMERIC_WORK_DIGITS_MAX:
         raise RowOverflow(
             f"numeric {symbol} numeric would work on {int(digits)} digits, "
@@ -169,6 +174,8 @@ _INTERVAL: Final[dict[tuple[str, bool, bool], Callable[[Any, Any], Any]]] = {
 
 
 def _arithmetic_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    """Return a factory that picks the row function of the operator ``symbol`` by argument and result types."""
+
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         left, right = (argument.kind == "interval" for argument in arguments)
         if left or right or result.kind == "interval":
@@ -187,6 +194,8 @@ def _arithmetic_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
 
 
 def _date_and_days(symbol: str, arguments: tuple[DataType, ...]) -> Callable[[int, int], int]:
+    """Return the row function that adds days to a date or subtracts them from it."""
+
     def moved(date: int, days: int) -> int:
         return checked_date(date + days * DAY_MS)
 
@@ -196,6 +205,8 @@ def _date_and_days(symbol: str, arguments: tuple[DataType, ...]) -> Callable[[in
 
 
 def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
+    """Return a chooser of the engine SQL template for the operator ``symbol``."""
+
     def choose(arguments: tuple[DataType, ...], result: DataType) -> str | None:
         kinds = [argument.kind for argument in arguments]
         if result.kind in _FLOATS:
@@ -205,7 +216,7 @@ def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
                 return f"arrow_cast(CAST({{0}} AS BIGINT) {symbol} CAST({{1}} AS BIGINT), 'Int32')"
             return f"({{0}} {symbol} {{1}})"
         if result.kind == "bigint" and kinds == ["bigint", "bigint"] and symbol in "/%":
-            # The engine's own refuse zero and what does not fit; the smallest number modulo -1 is 0.
+            # The engine's operators raise on zero and on overflow, and the smallest bigint modulo -1 is 0.
             return f"({{0}} {symbol} {{1}})"
         if result.is_timestamp and symbol in "+-" and kinds[0] == result.kind and kinds[1] == "interval":
             return f"({{0}} {symbol} {{1}})"
@@ -217,6 +228,8 @@ def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
 
 
 def _arithmetic_arrow(symbol: str) -> ArrowMaker:
+    """Return a factory of the Arrow kernel for the operator ``symbol``."""
+
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         if result.kind == "interval" and all(argument.is_timestamp for argument in arguments):
             return differences
@@ -226,7 +239,7 @@ def _arithmetic_arrow(symbol: str) -> ArrowMaker:
 
 
 def _decimal_sql(symbol: str, arguments: tuple[DataType, ...], result: DataType) -> str | None:
-    """The engine's decimals, if one is known to hold the exact result."""
+    """Return the engine SQL template for a numeric operator, or None if no decimal type is known to hold the result."""
     if result.bounds is None:
         return None
     digits = [decimal_digits(argument) for argument in arguments]
@@ -247,7 +260,7 @@ def _negate_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[
 
 
 def _power(left: float, right: float) -> float:
-    """Java's Math.pow: NaN instead of a complex number, infinite instead of an error."""
+    """Return ``left`` to the power of ``right`` as Java's Math.pow does, with NaN or infinity instead of an error."""
     try:
         return math.pow(left, right)
     except OverflowError:
@@ -271,7 +284,10 @@ def _power_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[.
 
 
 def _numeric_power(left: str, right: str) -> str:
-    """Whole numbers to the power of whole numbers are exact, anything else has 38 digits."""
+    """Raise a numeric to a power.
+
+    The result is exact for an integer to a positive integer power, else it has 38 digits.
+    """
     base, exponent = EXACT_CONTEXT.normalize(decimal_of(left)), EXACT_CONTEXT.normalize(decimal_of(right))
     if not base and exponent < 0:
         raise RowDivisionByZero("zero raised to a negative power is undefined")
@@ -291,6 +307,7 @@ def _numeric_power(left: str, right: str) -> str:
 
 
 def _arithmetic(symbol: str, texts: tuple[str, ...], strict: tuple[Signature, ...] = ()) -> Declaration:
+    """Build the declaration of a binary arithmetic operator."""
     return Declaration(
         name=f"op_{symbol}",
         aliases={"+": ("add",), "-": ("subtract",), "*": ("multiply",), "/": ("divide",)}.get(symbol, ()),

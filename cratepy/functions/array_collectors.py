@@ -1,12 +1,12 @@
-"""Aggregates over the values of many groups at once, without a Python object per value.
+"""Computes aggregates for many groups at once with NumPy and Arrow, without a Python object per value.
 
-In: the lists of the values of each group (an Arrow list array, NULLs included, a NULL list for a group without rows) and the
-constant arguments of the aggregate. Out: an Arrow array with one value per group. The same aggregates in plain Python are
-:mod:`cratepy.functions.collectors`: they say what is meant, take what is left here (arguments that differ from row to row,
-intervals, arrays) and are the reference implementations of these in the tests. A module of its own because here NumPy and Arrow do the work: numbers
-are sorted in place group by group, equal values are found by hashing them together with the number of their group.
+A collector takes an Arrow list array with the values of each group (including NULLs; a group without rows is a NULL
+list) and returns an array with one value per group. Numbers are sorted in place within each group, and duplicates are
+found by hashing each value together with its group number.
 
-One is as exact as the other, but for the order of 0.0 and -0.0, which are equal.
+:mod:`cratepy.functions.collectors` has the Python reference implementations, which also handle the remaining cases:
+arguments that vary by row, intervals and arrays. Both give the same results, except for the order of 0.0 and -0.0,
+which compare equal.
 """
 
 from __future__ import annotations
@@ -25,20 +25,23 @@ from cratepy.model.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.model.types import CONSTRUCTED_KINDS, DOUBLE, ORDERED_AS_TEXT, DataType
 from cratepy.records import dataclass
 
-#: A function over one list array.
+#: A function from a list array, with one list per group, to an array with one result per group.
 ArrayCollector = Callable[[Any], Any]
 Types = tuple[DataType, ...]
 Constants = tuple[Any, ...]
 
 _NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision"})
-#: Kinds whose values are equal if their Arrow values are (of floats: if their comparison keys are).
+#: The type kinds whose values are equal exactly when their Arrow values are (for floats, their comparison keys).
 _HASHED: Final = _NUMBERS | {"boolean", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "numeric", "date"} | {
     "timestamp with time zone", "timestamp without time zone"
 }  # fmt: skip
 
 
 def array_collector(name: str, types: Types, result: DataType, constants: Constants) -> ArrayCollector | None:
-    """The kernel of an aggregate whose arguments after the first are these; None if it has to be computed in Python."""
+    """Return the vectorized implementation of an aggregate, or None if it must be computed in Python.
+
+    ``constants`` holds the values of the arguments after the first.
+    """
     kind = types[0].kind
     match name:
         case "array_agg":
@@ -63,7 +66,7 @@ def array_collector(name: str, types: Types, result: DataType, constants: Consta
 
 @dataclass(frozen=True, slots=True)
 class _Groups:
-    """The values that are not NULL, one group after the other; ``bounds``: where each group begins, and the end."""
+    """The non-NULL values of all groups, concatenated. ``bounds`` holds the offset of each group and the end offset."""
 
     values: Any
     bounds: Any
@@ -78,11 +81,13 @@ class _Groups:
 
 
 def _bounds(lists: Any) -> Any:
+    """Return the offsets of the lists of a list array, starting at 0 and counting a NULL list as empty."""
     lengths = pc.fill_null(pc.list_value_length(lists), 0).to_numpy(zero_copy_only=False)
     return np.concatenate(([0], np.cumsum(lengths, dtype=np.int64)))
 
 
 def _present(lists: Any) -> _Groups:
+    """Flatten a list array into its groups' values, dropping NULLs."""
     values, bounds = _movable(lists.flatten()), _bounds(lists)
     if values.null_count:
         valid = values.is_valid().to_numpy(zero_copy_only=False)
@@ -92,12 +97,15 @@ def _present(lists: Any) -> _Groups:
 
 
 def _movable(values: Any) -> Any:
-    """Views of texts can be neither filtered nor taken by Arrow."""
+    """Cast a ``string_view`` array to ``large_string``, because Arrow cannot filter or take views.
+
+    Keep other arrays.
+    """
     return values.cast(pa.large_string()) if pa.types.is_string_view(values.type) else values
 
 
 def _without_null_lists(lists: Any) -> Any:
-    """array_agg of no rows is an empty array."""
+    """Replace NULL lists by empty lists, because array_agg of no rows is an empty array."""
     if not lists.null_count:
         return lists
     return pa.ListArray.from_arrays(_bounds(lists).astype(np.int32), lists.flatten(), type=lists.type)
@@ -107,7 +115,7 @@ def _without_null_lists(lists: Any) -> Any:
 
 
 def _ordered(groups: _Groups) -> Any:
-    """The values, those of each group ascending, NaN last."""
+    """Return a NumPy array of the values with each group sorted in ascending order, NaN last."""
     values = np.array(groups.values.to_numpy(zero_copy_only=False))
     for start, end in itertools.pairwise(groups.bounds.tolist()):
         if end - start > 1:
@@ -116,6 +124,8 @@ def _ordered(groups: _Groups) -> Any:
 
 
 def _percentile(wanted: Any, result: DataType) -> ArrayCollector:
+    """Return the collector for ``percentile``. ``wanted`` is one fraction or a list of fractions."""
+
     def percentile(lists: Any) -> Any:
         groups = _present(lists)
         is_empty = groups.sizes == 0
@@ -138,6 +148,7 @@ def _percentile(wanted: Any, result: DataType) -> ArrayCollector:
 
 
 def _median(lists: Any) -> Any:
+    """Return the median of each list of numbers, or NULL for a list without values."""
     groups = _present(lists)
     sizes, starts = groups.sizes, groups.bounds[:-1]
     filled = np.flatnonzero(sizes)
@@ -148,7 +159,7 @@ def _median(lists: Any) -> Any:
     if ordered.dtype.kind == "f":
         with np.errstate(over="ignore", invalid="ignore"):
             middle = (ordered[low].astype(np.float64) + ordered[high].astype(np.float64)) / 2
-        # A single middle is given as it is: twice the largest number is infinite.
+        # Use a single middle value directly: doubling the largest float would overflow.
         found[filled] = np.where(low == high, ordered[high], middle)
     else:
         pairs = zip(ordered[low].tolist(), ordered[high].tolist(), strict=True)
@@ -161,7 +172,7 @@ def _median(lists: Any) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class _Distinct:
-    """The different values of each group in the order of their first appearance, and how often each is there."""
+    """The distinct values of each group in order of first appearance, with their group numbers and counts."""
 
     groups: Any
     values: Any
@@ -169,6 +180,7 @@ class _Distinct:
 
 
 def _distinct(groups: _Groups) -> _Distinct:
+    """Find the distinct values of each group and count them."""
     encoded = _hashable(groups.values).dictionary_encode()
     codes, known = encoded.indices.to_numpy(zero_copy_only=False), max(len(encoded.dictionary), 1)
     if groups.count == 1:
@@ -210,7 +222,7 @@ def _restore_zeros(keys: Any, group_numbers: Any, groups: _Groups) -> Any:
 
 
 def drop_repeated_zeros(lists: Any) -> Any:
-    """Keep only the first of 0.0 and -0.0 in each list of floats. The engine's DISTINCT takes them for different."""
+    """Keep only the first of 0.0 and -0.0 in each list of floats. The engine's DISTINCT treats them as different."""
     values, bounds = lists.flatten(), _bounds(lists)
     zeros, _, firsts = _first_zeros(values, bounds)
     repeated = np.setdiff1d(zeros, firsts)
@@ -234,7 +246,7 @@ def _collect_set(result: DataType) -> ArrayCollector:
 
 
 def _merge_sets(result: DataType) -> ArrayCollector:
-    """Sets of parts of a group: lists of lists."""
+    """Return the collector that unites the partial ``collect_set`` results of each group, given as lists of lists."""
     collect = _collect_set(result)
 
     def merge_sets(lists: Any) -> Any:
@@ -246,11 +258,13 @@ def _merge_sets(result: DataType) -> ArrayCollector:
 
 
 def _topk(item: DataType, result: DataType, constants: Constants) -> ArrayCollector:
+    """Return the collector for ``topk``, which reports the most frequent values of each group."""
+
     def topk(lists: Any) -> Any:
         limit = topk_limit(*constants)
         groups = _present(lists)
         found = _distinct(groups)
-        # Groups ascending, in each the most frequent first, among equals the one that came first.
+        # Sort by group, then by descending frequency, then by first appearance.
         order = np.argsort(-found.counts, kind="stable")
         order = order[np.argsort(found.groups[order], kind="stable")]
         starts: Any = np.searchsorted(found.groups[order], np.arange(groups.count))
@@ -272,7 +286,7 @@ def _topk(item: DataType, result: DataType, constants: Constants) -> ArrayCollec
 
 
 def joined_texts(lists: Any, separator: str | None) -> Any:
-    """The texts of each group with the separator between them; NULL for a group without texts."""
+    """Join the strings of each list with the separator. A list without non-NULL strings gives NULL."""
     groups = _present(lists)
     if not len(groups.values):
         return pa.nulls(groups.count, pa.string_view())
@@ -282,7 +296,7 @@ def joined_texts(lists: Any, separator: str | None) -> Any:
         pa.array(is_first), pa.scalar("", pa.large_string()), pa.scalar(separator or "", pa.large_string())
     )
     pieces = pc.binary_join_element_wise(before, groups.values, pa.scalar("", pa.large_string()))
-    # The pieces lie one after the other: a group's text is what lies between its bounds.
+    # The pieces are contiguous in the data buffer, so a group's string is the bytes between its offsets.
     _, ends, data = pieces.buffers()
     places = np.frombuffer(ends, np.int64)[pieces.offset :][groups.bounds]
     validity = pa.array(groups.sizes > 0).buffers()[1]

@@ -1,7 +1,7 @@
-"""Array functions. Indexes count from 1; an array is a Python list.
+"""Implements the array functions, following CrateDB. Indexes start at 1, and an array is a Python list.
 
-``_array`` builds one, ``subscript`` takes an element out (of an object: a part, see ``objects``). Source: CrateDB's
-array functions; ``array_slice`` is ``a[from:to]``.
+``_array`` builds an array and ``array_slice`` is ``a[from:to]``. ``subscript``, which reads an element of an array or a
+key of an object, is declared in ``objects``.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ _NULL_KEY: Final = ("null",)
 
 
 def item_key(value: Any, data_type: DataType) -> Any:
-    """Equality of elements: NULL equals NULL."""
+    """Return a hashable key for comparing array elements, under which NULL equals NULL."""
     return _NULL_KEY if value is None else (repr(order_key(value, data_type)),)
 
 
 def _unique(arrays: tuple[list[Any] | None, ...], element: DataType) -> list[Any]:
+    """Return the distinct elements of all the arrays in order of first appearance."""
     found: dict[Any, Any] = {}
     for array in arrays:
         for item in array or ():
@@ -36,6 +37,7 @@ def _unique(arrays: tuple[list[Any] | None, ...], element: DataType) -> list[Any
 
 
 def element_of(data_type: DataType) -> DataType:
+    """Return the element type of an array type."""
     assert data_type.element is not None
     return data_type.element
 
@@ -93,7 +95,7 @@ def _position_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
 
 def _upper(array: list[Any] | None, dimension: int | None) -> int | None:
-    """The length of a dimension; an array without elements has none, as in PostgreSQL."""
+    """Return the length of an array in the given dimension, or None if the array is empty, as in PostgreSQL."""
     if not array or dimension is None or dimension < 1:
         return None
     level: list[Any] = [array]
@@ -105,16 +107,19 @@ def _upper(array: list[Any] | None, dimension: int | None) -> int | None:
 
 
 def _upper_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function for ``array_upper`` and ``array_length``."""
     depth = array_depth(arguments[0])
     return lambda array, dimension: _upper(array, dimension) if (dimension or 0) <= depth else None
 
 
 def _lower_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function for ``array_lower``, which is 1 for any non-empty dimension."""
     upper = _upper_row(arguments, _result)
     return lambda array, dimension: 1 if upper(array, dimension) else None
 
 
 def _slice(array: list[Any] | None, start: int | None, end: int | None) -> list[Any] | None:
+    """Return the elements from ``start`` to ``end``, both 1-based and inclusive."""
     if array is None:
         return None
     for index in (start, end):
@@ -124,6 +129,7 @@ def _slice(array: list[Any] | None, start: int | None, end: int | None) -> list[
 
 
 def _set(array: list[Any], index: Any, value: Any) -> list[Any]:
+    """Return a copy of the array with one or several 1-based indexes set, padded with NULLs where needed."""
     if not isinstance(index, list):
         index, value = [index], [value]
     elif value is None or len(index) != len(value):
@@ -153,6 +159,8 @@ def _present(array: list[Any]) -> list[Any]:
 
 
 def _extreme_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    """Return a row function factory for ``array_min`` or ``array_max``. ``choose`` is ``min`` or ``max``."""
+
     def make(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         return lambda array: choose(_present(array), key=lambda item: order_key(item, result), default=None)
 
@@ -185,10 +193,12 @@ def _average_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[
 
 
 def _unnest(array: list[Any]) -> list[Any]:
+    """Flatten an array of arrays by one level."""
     return [item for inner in array if inner is not None for item in inner]
 
 
 def element_at(array: Any, index: Any) -> Any:
+    """Return the element at a 1-based index, or None if the index is out of range."""
     if not 1 <= index <= _INDEX_MAX:
         return None
     return array[index - 1] if index <= len(array) else None
@@ -215,6 +225,7 @@ _ORDERED: Final = (
 
 
 def _array(name: str, types: str | tuple[str, ...], row_of: Any, **more: Any) -> Declaration:
+    """Build the declaration of an array function that also receives NULL arguments."""
     texts = (types,) if isinstance(types, str) else types
     return Declaration(name=name, signatures=signatures(*texts), row_of=row_of, takes_null=True, **more)
 

@@ -1,8 +1,8 @@
-"""Kernels over Arrow arrays for arithmetic that must not wrap: integers that overflow are an error.
+"""Provides Arrow kernels for checked arithmetic, rounding and timestamp truncation.
 
-In: arrays of equal length. Out: an array of the result's type. The engine's native ``+ - *`` and unary minus wrap
-silently; these are Arrow's checked kernels (2 M rows in 10 ms). Where the result is a 32-bit integer the engine's own
-64-bit arithmetic with a checked narrowing is used instead (see ``operators``).
+The engine's ``+ - *`` and unary minus wrap silently on integer overflow, so Arrow's checked kernels are used instead (2
+M rows in 10 ms). For a 32-bit result the engine computes in 64 bits and narrows with a check (see ``operators``). A
+kernel takes arrays of equal length and returns an array of the result type.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type
 from cratepy.model.types import DOUBLE, DataType
 
-#: Names of Arrow's functions: looking one up loads them all.
+#: Arrow's functions are listed by name, because looking up one of them loads them all.
 _CHECKED: Final = {
     "+": "add_checked",
     "-": "subtract_checked",
@@ -31,7 +31,10 @@ _CHECKED: Final = {
 
 
 def checked_arithmetic(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
-    """The kernel of an operator for calls whose arguments and result are one integer or timestamp type."""
+    """Return a kernel factory for an arithmetic operator that raises RowOverflow on overflow.
+
+    The factory returns None unless the arguments and the result all have the same integer or timestamp type.
+    """
 
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         name = _CHECKED.get(symbol)
@@ -50,19 +53,23 @@ def checked_arithmetic(symbol: str) -> Callable[[tuple[DataType, ...], DataType]
 
 
 def float_power(base: Any, exponent: Any) -> Any:
-    """IEEE 754's pow: infinite or NaN, never an error."""
+    """Compute IEEE 754's pow for two arrays. It yields infinity or NaN and never raises."""
     return pc.power(base, exponent)
 
 
 def rounded_floats(how: str, result: DataType) -> Callable[[Any], Any]:
-    """Floats to whole numbers; ``round`` takes halves up. NaN and what is out of range is an error."""
+    """Return a kernel that rounds floats to the integer type ``result``.
+
+    ``how`` is ``ceil``, ``floor``, ``trunc`` or ``round``, which rounds halves up. The kernel raises RowOverflow for
+    NaN and for values out of range.
+    """
     low, high = INTEGER_RANGES[result.kind]
 
     def kernel(array: Any) -> Any:
         values = numbers(array.cast(pa.float64()))
         with np.errstate(invalid="ignore"):
             whole = _ROUND[how](values)
-        # The largest bigint is no double; the next one above it is.
+        # The largest bigint cannot be represented as a double, but the next integer can.
         if np.isnan(whole).any() or (whole < low).any() or (whole >= float(high) + 1.0).any():
             raise RowOverflow(overflow_word(result.kind))
         return pa.array(whole.astype(np.int64), mask=nulls_of(array)).cast(arrow_type(result))
@@ -94,7 +101,7 @@ _MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
 
 
 def truncated_timestamps(units: Any, timestamps: Any) -> Any | None:
-    """date_trunc of an array, if the unit is one for all rows; None if it is not or is unknown."""
+    """Apply date_trunc to an array of timestamps. Return None if the unit varies by row or is unknown."""
     unit = only_value(units)
     if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
         return None
@@ -109,7 +116,11 @@ def truncated_timestamps(units: Any, timestamps: Any) -> Any | None:
 
 
 def _month_starts(values: Any, step: int) -> Any:
-    """The calendar's part is done once per day of the range, if that is less often than once per row: 12 ns instead of 150."""
+    """Truncate epoch milliseconds to the start of their period of ``step`` months.
+
+    If there are fewer days in the range than rows, the calendar is consulted once per day: 12 ns per row instead of
+    150.
+    """
     days = values // DAY_MS
     first, last = int(days.min()), int(days.max())
     if last - first < len(values):
@@ -118,12 +129,16 @@ def _month_starts(values: Any, step: int) -> Any:
 
 
 def _starts_of_days(days: Any, step: int) -> Any:
+    """Return, for each epoch day, the start of its period of ``step`` months in epoch milliseconds."""
     months = days.astype("datetime64[D]").astype("datetime64[M]").astype(np.int64)
     return (months - months % step).astype("datetime64[M]").astype("datetime64[ms]").astype(np.int64)
 
 
 def of_floats(compute: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
-    """The kernel of a function of doubles. Rows for which it has anything but a finite number are left."""
+    """Return a kernel factory that applies ``compute`` to arrays of doubles.
+
+    Rows with a result that is not finite are marked for the row-by-row fallback.
+    """
 
     def kernel(*arrays: Any) -> Partly:
         found = compute(*arrays)
@@ -137,6 +152,7 @@ def _as_integer(array: Any) -> Any:
 
 
 def _checked(kernel: Callable[..., Any], arrays: Any, kind: str) -> Any:
+    """Call a checked Arrow function and report an overflow as RowOverflow for the type ``kind``."""
     try:
         return kernel(*arrays)
     except pa.ArrowInvalid as error:

@@ -1,6 +1,6 @@
-"""Bitwise operators on integers and bit strings: ``op_&``, ``op_|``, ``op_#`` (exclusive or).
+"""Implements CrateDB's bitwise operators on integers and bit strings: ``op_&``, ``op_|`` and ``op_#`` (exclusive or).
 
-A bit string is the text of its digits. Source: CrateDB's bitwise functions.
+A bit string is represented as a string of its digits.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ _NAMES: Final = {"&": "AND", "|": "OR", "#": "XOR"}
 
 
 def _bitwise_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    """Return a factory that picks the row function of a bitwise operator for integers or for bit strings."""
     compute = _COMPUTE[symbol]
 
     def bit_strings(left: str, right: str) -> str:
@@ -30,7 +31,10 @@ def _bitwise_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Call
 
 
 def _bitwise_arrow(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
-    """Arrow's, not the engine's own: that one takes ``x # x`` for 0 even where ``x`` is NULL."""
+    """Return a factory of the Arrow kernel for a bitwise operator on integers.
+
+    The engine's own operators are not used, because it simplifies ``x # x`` to 0 even if ``x`` is NULL.
+    """
 
     def kernel(left: Any, right: Any) -> Any:
         return getattr(pc, f"bit_wise_{_NAMES[symbol].lower()}")(left, right)

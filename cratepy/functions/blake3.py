@@ -1,8 +1,7 @@
-"""BLAKE3, the hash with a 256-bit digest, for texts of any length.
+"""Implements the BLAKE3 hash with a 256-bit digest, which the standard library lacks.
 
-In: bytes. Out: the digest in hexadecimal digits. A module of its own because the standard library does not have it. The same
-compression works on numbers and on arrays: the chunks of a long text are compressed all at once, one column of an array
-each, so that a megabyte takes some tens of milliseconds.
+The compression function works on both integers and NumPy arrays. All chunks of a long input are compressed together,
+one array element per chunk, so a megabyte takes some tens of milliseconds.
 
 Source: "BLAKE3: one function, fast everywhere" (O'Connor, Aumasson, Neves, Wilcox-O'Hearn), sections 2.1 to 2.4.
 """
@@ -29,13 +28,13 @@ _BLOCK_BYTES: Final = 64
 _CHUNK_BYTES: Final = 1024
 _CHUNK_START, _CHUNK_END, _PARENT, _ROOT = 1, 2, 4, 8
 
-#: 32 bits, or an array of them; the words of a chaining value, of a block.
+#: A 32-bit word or an array of such words; and the words of a chaining value or a block.
 Word = Any
 Words = list[Word]
 
 
 def digest(data: bytes) -> str:
-    """64 hexadecimal digits."""
+    """Return the BLAKE3 hash of the data as 64 hexadecimal digits."""
     whole = (len(data) - 1) // _CHUNK_BYTES if data else 0
     last = _chunk(data[whole * _CHUNK_BYTES :], whole, flags=0 if whole else _ROOT)
     root = last if not whole else _tree(_whole_chunks(data, whole), last)
@@ -43,9 +42,12 @@ def digest(data: bytes) -> str:
 
 
 def _tree(values: Words, last: Words) -> Words:
-    """The root over the chaining values of all chunks; every left subtree is a full one."""
+    """Combine the chaining values of the full chunks and of the last chunk into the root hash.
+
+    Every left subtree is a full binary tree.
+    """
     level: Words = [numpy.append(word, numpy.uint32(end)) for word, end in zip(values, last, strict=True)]
-    # Pairs, level by level: an odd last one goes up as it is, which makes the same tree.
+    # Combine pairs level by level. An odd last node moves up unchanged, which gives the same tree.
     while (count := len(level[0])) > 2:
         paired = count - count % 2
         lefts, rights = [word[:paired:2] for word in level], [word[1:paired:2] for word in level]
@@ -55,6 +57,7 @@ def _tree(values: Words, last: Words) -> Words:
 
 
 def _parent(left: Words, right: Words, *, flags: int) -> Words:
+    """Return the chaining value of the parent of two tree nodes."""
     zero = left[0] * 0
     return _compress(
         [zero + word for word in _IV], [*left, *right], counter=(zero, zero), length=_BLOCK_BYTES, flags=flags | _PARENT
@@ -62,7 +65,7 @@ def _parent(left: Words, right: Words, *, flags: int) -> Words:
 
 
 def _chunk(data: bytes, index: int, *, flags: int) -> Words:
-    """The chaining value of one chunk of up to 1,024 bytes; with the flag of the root, the digest."""
+    """Return the chaining value of one chunk of up to 1,024 bytes. With the root flag, this is the digest."""
     value: Words = list(_IV)
     starts = range(0, max(len(data), 1), _BLOCK_BYTES)
     for start in starts:
@@ -75,7 +78,9 @@ def _chunk(data: bytes, index: int, *, flags: int) -> Words:
 
 
 def _whole_chunks(data: bytes, count: int) -> Words:
-    """The chaining values of the first ``count`` chunks, which are full, computed side by side: words of arrays."""
+    """Return the chaining values of the first ``count`` chunks, which are full, as arrays with one
+    element per chunk.
+    """
     words = numpy.frombuffer(data, dtype="<u4", count=count * _CHUNK_BYTES // 4).astype(numpy.uint32)
     blocks = words.reshape(count, _CHUNK_BYTES // _BLOCK_BYTES, _BLOCK_BYTES // 4)
     counter: tuple[Word, Word] = (numpy.arange(count, dtype=numpy.uint32), numpy.zeros(count, dtype=numpy.uint32))
@@ -89,8 +94,8 @@ def _whole_chunks(data: bytes, count: int) -> Words:
 
 
 def _compress(value: Words, block: Words, *, counter: tuple[Word, Word], length: int, flags: int) -> Words:
-    """The first half of the output, which is the next chaining value."""
-    zero = value[0] * 0  # of the shape of a word
+    """Apply the compression function to one block, and return the first half of its output: the next chaining value."""
+    zero = value[0] * 0  # a scalar or an array, like the words
     state = [*value, *(zero + word for word in _IV[:4]), *counter, zero + length, zero + flags]
     for _ in range(_ROUNDS):
         _round(state, block)
@@ -99,6 +104,7 @@ def _compress(value: Words, block: Words, *, counter: tuple[Word, Word], length:
 
 
 def _round(state: Words, block: Sequence[Word]) -> None:
+    """Apply one mixing round to the state in place."""
     for quarter, (a, b, c, d) in enumerate(_QUARTERS):
         for word, right, back in ((block[2 * quarter], 16, 12), (block[2 * quarter + 1], 8, 7)):
             state[a] = (state[a] + state[b] + word) & _MASK

@@ -1,4 +1,7 @@
-"""Casts of whole arrays, for the pairs of types that the engine does not cast as we do. Values of unusual forms are left to :mod:`casts`."""
+"""Casts whole Arrow arrays, for the pairs of types where the engine's cast differs from ours.
+
+Values in unusual formats are marked for the row-by-row fallback in :mod:`cratepy.functions.casts`.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,12 @@ _INTEGER: Final = r"-?[0-9]{1,18}"
 _FLOAT: Final = r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]{1,2})?"
 _LOCAL_TIME: Final = r"[0-9]{4}-[0-9]{2}-[0-9]{2}(?:[T ][0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,6})?"
 _ZONE: Final = r"(?:Z|[+-](?:0[0-9]|1[0-7])(?::[0-5][0-9])?)"
-#: Doubles have all whole numbers below it, and a product's error is far below a thousandth.
+#: Below this, doubles represent every integer, and the error of a product is far less than a thousandth.
 _SCALED_MAX: Final = 1e12
 
 
 def cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False) -> Callable[[Any], Any] | None:
-    """None if there is none."""
+    """Return the kernel that casts an array from ``source`` to ``target``, or None if there is none."""
     if source.kind == target.kind == "text" and target.length is not None:
         return partial(_short_texts if is_implicit else _cut_texts, length=target.length)
     if source.kind == "text":
@@ -47,11 +50,12 @@ def cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False
 
 
 def cast_name(source: DataType, target: DataType) -> str:
-    """For EXPLAIN."""
+    """Return the name that EXPLAIN shows for a cast."""
     return f"{source.name}::{target.name}"
 
 
 def _of_texts(target: DataType) -> Callable[[Any], Any] | None:
+    """Return the kernel that parses a string array into ``target``, or None if there is none."""
     if target.is_integer:
         return _then(_parsed(_INTEGER, pa.int64()), partial(_integers, target=target))
     if target in (DOUBLE, REAL):
@@ -63,6 +67,8 @@ def _of_texts(target: DataType) -> Callable[[Any], Any] | None:
 
 
 def _then(first: Callable[[Any], Partly | None], second: Callable[[Any], Partly]) -> Callable[[Any], Partly | None]:
+    """Compose two kernels. A row falls back to the row function if either kernel marks it."""
+
     def kernel(array: pa.Array) -> Partly | None:
         if (between := first(array)) is None:
             return None
@@ -73,6 +79,10 @@ def _then(first: Callable[[Any], Partly | None], second: Callable[[Any], Partly]
 
 
 def _parsed(form: str, kind: pa.DataType) -> Callable[[Any], Partly]:
+    """Return a kernel that casts the strings matching the regex ``form`` to ``kind`` and marks the
+    rest for fallback.
+    """
+
     def kernel(texts: pa.Array) -> Partly:
         usual, is_left = of_form(texts, form)
         return Partly(usual.cast(kind), is_left)
@@ -81,6 +91,7 @@ def _parsed(form: str, kind: pa.DataType) -> Callable[[Any], Partly]:
 
 
 def _short_texts(texts: pa.Array, length: int) -> Partly:
+    """Pass strings through unchanged, marking those longer than ``length`` for fallback."""
     return Partly(texts, flags(pc.greater(pc.utf8_length(plain_texts(texts)), length)))
 
 
@@ -89,10 +100,11 @@ def _cut_texts(texts: pa.Array, length: int) -> pa.Array:
 
 
 def _integers(array: pa.Array, target: DataType) -> Partly:
+    """Truncate numbers to integers, marking those outside the range of ``target`` for fallback."""
     values, (low, high) = numbers(array), INTEGER_RANGES[target.kind]
     if values.dtype.kind == "f":
         values = np.trunc(values.astype(np.float64))
-        # The largest bigint is no double; the next one above it is.
+        # The largest bigint cannot be represented as a double, but the next integer can.
         fits = (values >= low) & (values < float(high + 1))
     else:
         fits = (values >= low) & (values <= high)
@@ -100,17 +112,22 @@ def _integers(array: pa.Array, target: DataType) -> Partly:
 
 
 def _reals(doubles: pa.Array) -> Partly:
+    """Cast doubles to 32-bit floats, marking infinite results for fallback."""
     found = doubles.cast(pa.float32(), safe=False)
     return Partly(found, flags(pc.is_inf(found)))
 
 
 def _dates(timestamps: pa.Array) -> Partly:
+    """Cast timestamps to days, marking those out of range for fallback."""
     days: np.ndarray = numbers(timestamps) // DAY_MS
     return Partly(pa.array(days.astype(np.int32), mask=nulls_of(timestamps)), np.abs(days) > DATE_DAYS_MAX)
 
 
 def _timestamps(texts: pa.Array, *, keeps_zone: bool) -> Partly | None:
-    """Arrow reads either texts with a zone or texts without one."""
+    """Parse ISO 8601 strings into timestamps, marking other formats for fallback. Return None if a date is invalid.
+
+    Arrow cannot parse strings with and without a zone in one call, so they are handled separately.
+    """
     usual, is_left = of_form(texts, f"{_LOCAL_TIME}{_ZONE}?)?")
     has_zone = pc.match_substring_regex(usual, rf":.*{_ZONE}\z")
     try:
@@ -124,12 +141,15 @@ def _timestamps(texts: pa.Array, *, keeps_zone: bool) -> Partly | None:
             zoned = pc.if_else(has_zone, usual, None).cast(pa.timestamp("us", "UTC")).view(pa.timestamp("us"))
             found = pc.coalesce(zoned, pc.if_else(has_zone, None, usual).cast(pa.timestamp("us")))
     except pa.ArrowInvalid:
-        return None  # A day or an hour that there is not.
+        return None  # A day or an hour that does not exist.
     return Partly(pa.array(numbers(found) // 1_000, pa.timestamp("ms"), mask=nulls_of(found)), is_left)
 
 
 def _texts_of_doubles(doubles: pa.Array) -> Partly:
-    """Of those that are written without an exponent. Arrow has the same shortest digits, and no ``.0``."""
+    """Format doubles as strings, marking those that need an exponent for fallback.
+
+    Arrow produces the same shortest digits but omits ``.0``.
+    """
     sizes, digits = np.abs(numbers(doubles)), doubles.cast(pa.large_string())
     ends = pc.if_else(pc.match_substring(digits, "."), text(""), text(".0"))
     is_plain = ((sizes >= 1e-3) & (sizes < 1e7)) | (sizes == 0)
@@ -137,7 +157,11 @@ def _texts_of_doubles(doubles: pa.Array) -> Partly:
 
 
 def _decimals(doubles: pa.Array, target: DataType) -> Partly:
-    """What is nearly halfway between two results is left: its shortest digits decide."""
+    """Round doubles to the decimal type ``target``.
+
+    Values that are too large, or nearly halfway between two results, are marked for fallback, where their shortest
+    decimal representation decides.
+    """
     assert target.precision is not None
     assert target.scale is not None
     with np.errstate(over="ignore", invalid="ignore"):

@@ -1,11 +1,10 @@
-"""Casts of SQL values, one value at a time.
+"""Casts single SQL values from one type to another.
 
-In: a SQL value and its type, the type wanted. Out: a SQL value of that type. Whether the cast is allowed at all is
-:mod:`cratepy.functions.conversions`. The engine casts natively where its own cast means the same (see
-:mod:`cratepy.functions.engine_casts`); constants, rows and everything else come here.
+:mod:`cratepy.functions.conversions` decides whether a cast is allowed. The engine casts natively where its cast has the
+same meaning (see :mod:`cratepy.functions.engine_casts`). Constants, single rows and all other cases are cast here.
 
-Source: CrateDB's type classes as their answers show. Where CrateDB's casts lie (out of range saturates, NaN is 0, wide
-numerics wrap) they are errors here. The words: ``Cannot cast value `x` to type `y```.
+The behaviour follows CrateDB's, except where CrateDB silently returns a wrong value (saturating out-of-range values,
+turning NaN into 0, wrapping wide numerics). Those cases raise "Cannot cast value … to type …" here.
 """
 
 from __future__ import annotations
@@ -56,9 +55,10 @@ _MAY_PAD: Final = frozenset({"character", "bit", "array"})
 
 
 def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
-    """The value as the target type; NULL stays NULL. Raises ValueConversionError, or CircuitBreaking if it is too large.
+    """Cast a value from ``source`` to ``target``. NULL stays NULL.
 
-    ``is_implicit`` refuses a text that is too long, an explicit cast cuts it.
+    Raises ValueConversionError, or CircuitBreaking if the result is too large. An implicit cast rejects a string that
+    is too long, while an explicit cast truncates it.
     """
     if value is None or source == target:
         return value
@@ -78,6 +78,7 @@ def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool
 
 
 def _check_size(value: Any, source: DataType, target: DataType) -> None:
+    """Raise CircuitBreaking if the result of a cast would need too much memory."""
     size, work = cast_bytes(value, target)
     if size + work >= limits.LARGE_VALUE_BYTES:
         given = len(value) if isinstance(value, str) else 0
@@ -85,7 +86,7 @@ def _check_size(value: Any, source: DataType, target: DataType) -> None:
 
 
 def tried(value: Any, source: DataType, target: DataType) -> Any:
-    """The value as the target type, NULL if it is none; elements of an array are tried one by one."""
+    """Cast a value, returning None if the cast fails. The elements of an array are cast one by one in the same way."""
     if isinstance(value, list) and source.kind == "array" and target.kind == "array":
         assert source.element is not None
         assert target.element is not None
@@ -101,21 +102,23 @@ def tried(value: Any, source: DataType, target: DataType) -> Any:
 
 
 def conversion_error(value: Any, source: DataType, target: DataType) -> ValueConversionError:
+    """Build the "Cannot cast value" error for a value."""
     shown = str(value) if source.kind in _TIMES else text_of(value, source)
     return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`")
 
 
 def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
+    """Dispatch the cast of a non-NULL value by the kind of the target type."""
     kind = target.kind
     if kind == "array":
         return _to_array(value, source, target, is_implicit=is_implicit)
     if kind in _TEXTS:
         text = text_of(value, source)
-        # The blanks that fill up a character(n) are no part of its text.
+        # The padding of a character(n) is not part of its text.
         text = text.rstrip(" ") if source.kind == "character" else text
         return fitted_text(text, target, is_implicit=is_implicit)
     if target.named is not None:
-        from cratepy.functions.constructed import constructed_value  # whose parts are cast here
+        from cratepy.functions.constructed import constructed_value  # a circular import: it casts its components here
 
         return constructed_value(value, source, target, is_implicit=is_implicit)
     if kind in JSON_TEXT_KINDS:
@@ -128,7 +131,10 @@ def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: boo
 
 
 def fitted_text(text: str, target: DataType, *, is_implicit: bool) -> str:
-    """The text for ``varchar(n)`` or ``char(n)``: cut or refused if too long, ``char`` is padded."""
+    """Fit a string to ``varchar(n)`` or ``char(n)`` by truncating it and, for ``char(n)``, padding it.
+
+    An implicit cast raises ValueConversionError instead of cutting off anything other than spaces.
+    """
     length = target.length
     if length is None:
         return text
@@ -143,7 +149,7 @@ def fitted_text(text: str, target: DataType, *, is_implicit: bool) -> str:
 
 
 def text_of(value: Any, source: DataType) -> str:
-    """The value as a cast to text writes it: ``true`` is ``t``, a timestamp its date and time in UTC."""
+    """Return the value as a cast to text formats it: ``true`` is ``t``, and a timestamp is its date and time in UTC."""
     kind = source.kind
     if isinstance(value, str):
         return value
@@ -169,7 +175,7 @@ def text_of(value: Any, source: DataType) -> str:
 
 
 def plain_text(value: Any) -> str:
-    """A SQL value as CrateDB prints it in messages: ``null``, ``true``, ``[1, 2]``, ``{a=x}``, texts bare."""
+    """Format a value as CrateDB does in messages: ``null``, ``true``, ``[1, 2]``, ``{a=x}``, and strings unquoted."""
     match value:
         case None:
             return "null"
@@ -195,7 +201,7 @@ def _to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
 
 
 def _whole(value: Any, source: DataType) -> int:
-    """A number without its fraction."""
+    """Truncate a number to an integer. Raise Unparsable for NaN and infinity."""
     if source.kind in _FLOATS:
         if math.isnan(value) or math.isinf(value):
             raise Unparsable(str(value))
@@ -248,9 +254,12 @@ def _to_numeric(value: Any, source: DataType, target: DataType) -> str:
 
 
 def fitted_numeric(number: decimal.Decimal, target: DataType) -> str:
-    """Rounded half up to the scale; more digits than the precision are refused."""
+    """Return a decimal as a value of the numeric type ``target``, rounded half up to its scale.
+
+    Raises Unparsable if it has more digits than the precision allows.
+    """
     if target.precision is None:
-        # What is beyond the bounds of a type is said by what makes a decimal of it.
+        # A value outside the type's bounds is reported later, when it is converted to an Arrow decimal.
         return numeric_text(number)
     scale = target.scale or 0
     number = number.quantize(decimal.Decimal(1).scaleb(-scale), rounding=decimal.ROUND_HALF_UP, context=DECIMAL_CONTEXT)
@@ -272,6 +281,7 @@ def _to_timestamp(value: Any, source: DataType, target: DataType) -> int:
 
 
 def _in_long_range(value: int) -> int:
+    """Return the value, or raise Unparsable if it does not fit in a signed 64-bit integer."""
     if not -(2**63) <= value < 2**63:
         raise Unparsable(str(value))
     return value
@@ -334,9 +344,9 @@ def _to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
 
 
 def _to_catalog_id(value: Any, source: DataType, target: DataType) -> Any:
-    """regclass, regproc, regtype: a number is taken as it is, a name is looked up.
+    """Cast a value to regclass, regproc or regtype. A number is taken as the oid, and a name is looked up.
 
-    User tables have their oid in the cluster state, which is not here: the analyzer casts their names.
+    The oids of user tables are in the cluster state, which is not available here, so the analyzer casts their names.
     """
     if source.kind not in _TEXTS:
         return _to_integer(value, source, DataType("integer"))
@@ -356,7 +366,7 @@ def _to_catalog_id(value: Any, source: DataType, target: DataType) -> Any:
 
 
 def _procedure(text: str) -> int:
-    """The oid of a function's name; ``-`` is none."""
+    """Return the oid of the function with this name, or 0 for ``-``. Raise Unparsable if there is no such function."""
     if text == "-":
         return 0
     oid = procedure_oid(text.strip().lower().removeprefix("pg_catalog.").strip('"'))
@@ -366,6 +376,8 @@ def _procedure(text: str) -> int:
 
 
 def _plain(parse: Callable[[str], Any]) -> Callable[[Any, DataType, DataType], Any]:
+    """Wrap a string parser as a cast function that rejects anything but strings."""
+
     def to_value(value: Any, _source: DataType, _target: DataType) -> Any:
         if not isinstance(value, str):
             raise Unparsable(str(value))
@@ -424,6 +436,7 @@ def _to_array(value: Any, source: DataType, target: DataType, *, is_implicit: bo
 
 
 def _array_item(item: Any, element: DataType, *, is_implicit: bool) -> Any:
+    """Cast one element of a parsed array literal, which may be a nested list, to the element type."""
     if isinstance(item, list) and element.kind == "array":
         assert element.element is not None
         return [_array_item(inner, element.element, is_implicit=is_implicit) for inner in item]
@@ -440,13 +453,16 @@ def _decoded(text: str) -> Any:
 
 
 def _to_json(value: Any, source: DataType, target: DataType) -> str:
-    """A cast to ``json`` takes any text, as in CrateDB; it is checked when it is stored."""
+    """Cast a value to ``json`` or ``jsonb``.
+
+    As in CrateDB, a cast to ``json`` accepts any string. It is validated when it is stored.
+    """
     text = value if isinstance(value, str) and source.kind != "object" else json_text(value)
     return parse_jsonb(text) if target.kind == "jsonb" else text
 
 
 def _of_jsonb(text: str, target: DataType) -> Any:
-    """A number or a boolean."""
+    """Cast a jsonb number or boolean to a scalar type."""
     if text in ("true", "false") and target.kind == "boolean":
         return text == "true"
     if target.kind == "boolean":
@@ -455,7 +471,7 @@ def _of_jsonb(text: str, target: DataType) -> Any:
 
 
 def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
-    """object and geo_shape: a dict."""
+    """Cast a value to ``object`` or ``geo_shape``, both of which are represented as dicts."""
     if source.kind == "jsonb" and not value.startswith("{"):
         raise Unparsable(value)
     if isinstance(value, str) and target.kind == "geo_shape" and not value.lstrip().startswith("{"):
@@ -476,13 +492,17 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
 
 
 def _object_part(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
+    """Cast the value of one object key to its target type, in the form in which an object holds it."""
     if source is not None and source.kind != "undefined" and (source == target or not _is_conflict(part, source)):
         return to_json_value(convert(part, source, target, is_implicit=is_implicit), target)
     return to_json_value(json_value_as(part, target, is_implicit=is_implicit), target)
 
 
 def _is_conflict(part: Any, declared: DataType) -> bool:
-    """Tell whether the value of a key is of another type than the key, which a table that keeps conflicts allows."""
+    """Return True if an object key's value does not have the key's declared type.
+
+    This can happen in a table that keeps conflicting values.
+    """
     if part is None:
         return False
     if declared.element is not None:
@@ -497,7 +517,10 @@ def _is_conflict(part: Any, declared: DataType) -> bool:
 
 
 def to_json_value(value: Any, data_type: DataType) -> Any:
-    """A SQL value inside an object: an interval is its text, JSON is decoded. (A numeric keeps its own form, which is text, too.)"""
+    """Convert a SQL value to the form it has inside an object: an interval becomes text, and JSON text is decoded.
+
+    A numeric stays a decimal string.
+    """
     if value is None or not _has_other_form(data_type):
         return value
     if data_type.element is not None:
@@ -512,19 +535,23 @@ def to_json_value(value: Any, data_type: DataType) -> Any:
 
 @functools.cache
 def _has_other_form(data_type: DataType) -> bool:
+    """Return True if values of this type are represented differently inside an object."""
     return data_type.kind in ("interval", "json", "jsonb") or (
         data_type.element is not None and _has_other_form(data_type.element)
     )
 
 
 def json_value_as(value: Any, target: DataType, *, is_implicit: bool = False) -> Any:
-    """A value found in JSON as a SQL value of the declared type; one that is none is an error. ``is_implicit``: see :func:`convert`."""
+    """Cast a decoded JSON value to the SQL type ``target``, or raise ValueConversionError.
+
+    ``is_implicit`` has the same meaning as for :func:`convert`.
+    """
     if value is None:
         return None
     if target.kind in JSON_TEXT_KINDS:
         return json_text(value) if target.kind == "json" else jsonb_text(value)
     if target.kind == "undefined" or (target.policy in ("ignored", "any") and not target.fields):
-        # Nothing is known about the value; it stays what it is in JSON.
+        # The type is unknown, so the value is kept as it is.
         return value
     source = _json_type(value)
     if target.kind == "array":
@@ -544,6 +571,7 @@ def json_value_as(value: Any, target: DataType, *, is_implicit: bool = False) ->
 
 
 def _json_type(value: Any) -> DataType:
+    """Return the SQL type that corresponds to a decoded JSON value."""
     if isinstance(value, bool):
         return DataType("boolean")
     if isinstance(value, int):

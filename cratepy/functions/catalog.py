@@ -1,8 +1,8 @@
-"""Names and definitions of relations by oid: ``regclass``, pg_get_indexdef, pg_get_constraintdef, pg_table_is_visible.
+"""Implements the functions that look up relations by oid or name: ``regclass`` casts, pg_get_indexdef,
+pg_get_constraintdef, pg_table_is_visible and others.
 
-In: an oid or a name, and the relations of the cluster state, which travel with a statement that asks
-(``StatementContext.catalog``). Out: what PostgreSQL's clients expect to read. A module of its own because everything else in
-``functions`` knows types and values only. Source: PostgreSQL's ruleutils as psql, pgjdbc and SQLAlchemy read it.
+A statement that calls one of them carries the relations of the cluster state in ``StatementContext.catalog``. The
+output follows PostgreSQL's ruleutils as psql, pgjdbc and SQLAlchemy read it.
 """
 
 from __future__ import annotations
@@ -32,11 +32,12 @@ from cratepy.records import dataclass
 
 
 def _column_list(definition: TableDefinition) -> str:
+    """Return the table's primary key columns, quoted and separated by commas."""
     return ", ".join(quote_identifier(name) for name in definition.primary_key)
 
 
 def key_definition(definition: TableDefinition) -> str:
-    """The primary key as a constraint."""
+    """Return the ``PRIMARY KEY (…)`` clause of a table."""
     return f"PRIMARY KEY ({_column_list(definition)})"
 
 
@@ -45,7 +46,7 @@ def check_definition(check: CheckConstraint) -> str:
 
 
 def index_definition(definition: TableDefinition) -> str:
-    """The CREATE INDEX text of the primary key."""
+    """Return the CREATE UNIQUE INDEX statement that describes a table's primary key."""
     table = f"{quote_identifier(definition.name.schema)}.{quote_identifier(definition.name.name)}"
     name = quote_identifier(primary_key_name(definition))
     return f"CREATE UNIQUE INDEX {name} ON {table} USING btree ({_column_list(definition)})"
@@ -56,7 +57,7 @@ def index_definition(definition: TableDefinition) -> str:
 
 @dataclass(slots=True)
 class _Index:
-    """Relations, indexes and constraints by oid and by name."""
+    """Lookup tables for relations, indexes and constraints by oid and by name."""
 
     names: dict[int, RelationName] = field(default_factory=dict)
     oids: dict[RelationName, int] = field(default_factory=dict)
@@ -70,12 +71,13 @@ class _Index:
         self.oids.setdefault(name, oid)
 
 
-#: The indexes of the facts seen last: a statement asks for every row of a table.
+#: The lookup tables of the two most recently used catalogs. A statement may need one for every row.
 _LAST: Final[list[tuple[CatalogFacts, _Index]]] = []
 _NOTHING: Final = CatalogFacts()
 
 
 def _index(context: StatementContext) -> _Index:
+    """Return the lookup tables for the statement's catalog, building and caching them on first use."""
     facts = context.catalog if context.catalog is not None else _NOTHING
     for known, index in _LAST:
         if known is facts:
@@ -106,7 +108,7 @@ def _index(context: StatementContext) -> _Index:
 
 
 def _found(context: StatementContext, index: _Index, name: str) -> int | None:
-    """The oid a bare name means under the search path."""
+    """Return the oid of the relation that an unqualified name refers to on the search path, or None."""
     path = context.search_path if "pg_catalog" in context.search_path else ("pg_catalog", *context.search_path)
     for schema in path:
         oid = index.oids.get(RelationName(schema, name))
@@ -116,14 +118,16 @@ def _found(context: StatementContext, index: _Index, name: str) -> int | None:
 
 
 def _is_visible(context: StatementContext, oid: int) -> bool | None:
-    """Whether the bare name means this relation; NULL for a number that is none."""
+    """Return True if the relation's unqualified name resolves to it on the search path, or None if the
+    oid is unknown.
+    """
     index = _index(context)
     name = index.names.get(oid)
     return None if name is None else _found(context, index, name.name) == oid
 
 
 def _regclass_text(context: StatementContext, oid: int) -> str:
-    """What PostgreSQL prints for a regclass: the name, with its schema unless the bare name means it."""
+    """Format a regclass as PostgreSQL does: the relation's name, qualified unless the search path finds it."""
     index = _index(context)
     name = index.names.get(oid)
     if name is None:
@@ -134,7 +138,7 @@ def _regclass_text(context: StatementContext, oid: int) -> str:
 
 
 def name_parts(text: str) -> tuple[str, ...]:
-    """The parts of ``a."B c"``: quoted ones as they are, others in lower case."""
+    """Split a qualified name such as ``a."B c"`` into its identifiers, lowercasing the unquoted ones."""
     parts: list[str] = []
     current: list[str] = []
     is_quoted = False
@@ -150,6 +154,7 @@ def name_parts(text: str) -> tuple[str, ...]:
 
 
 def _to_regclass(context: StatementContext, text: str) -> int | None:
+    """Return the oid of the relation with this possibly qualified name, or None."""
     index = _index(context)
     match name_parts(text):
         case (name,):
@@ -160,13 +165,16 @@ def _to_regclass(context: StatementContext, text: str) -> int | None:
 
 
 def relation_named(context: StatementContext, relation: str | int) -> RelationName | None:
-    """The relation of that name or oid, if the user may know of it."""
+    """Return the name of the relation with this name or oid, or None if there is none that the user may see."""
     oid = relation if isinstance(relation, int) else _to_regclass(context, relation)
     return None if oid is None else _index(context).names.get(oid)
 
 
 def schema_named(context: StatementContext, schema: str | int) -> str | None:
-    """The schema of that name or oid; any name is one, for a schema may get privileges before it has a table."""
+    """Return the name of the schema with this name or oid, or None for an unknown oid.
+
+    Any name is accepted, because privileges can be granted on a schema before it has a table.
+    """
     if isinstance(schema, str):
         return name_parts(schema)[-1]
     return next((name for name in _schemas(context) if schema_oid(name) == schema), None)
@@ -179,7 +187,7 @@ def _oid_of_number(text: str) -> int | None:
 
 
 def _regclass(context: StatementContext, text: str) -> int:
-    """``text::regclass``: a number is taken as it is."""
+    """Cast a relation name or an oid in digits to regclass. Raise RelationUnknown for an unknown name."""
     number = _oid_of_number(text)
     oid = _to_regclass(context, text) if number is None else number
     if oid is None:
@@ -192,7 +200,9 @@ def _constraint(context: StatementContext, oid: int, _pretty: bool = False) -> s
 
 
 def _index_of(context: StatementContext, oid: int, column: int = 0, _pretty: bool = False) -> str | None:
-    """The whole definition, or the name of one of its columns (counted from 1)."""
+    """Implement pg_get_indexdef: return the definition of a primary key index, or the name of its
+    1-based ``column``.
+    """
     table = _index(context).tables.get(oid - PRIMARY_KEY_INDEX_OFFSET)
     if table is None:
         return None
@@ -212,6 +222,7 @@ def _view_by_name(context: StatementContext, name: str, _pretty: object = None) 
 
 
 def _comment(context: StatementContext, oid: int, catalog: str = "pg_class") -> str | None:
+    """Implement obj_description: return the comment on a table or view, or None."""
     found = _index(context).tables.get(oid) or _index(context).views.get(oid)
     return None if found is None or catalog != "pg_class" else found.comment or None
 
@@ -222,12 +233,13 @@ def _column_comment(context: StatementContext, oid: int, number: int) -> str | N
 
 
 def _is_other_temporary(context: StatementContext, oid: int) -> bool:
+    """Return True if the oid is that of another session's temporary schema."""
     name = schema_named(context, oid)
     return name is not None and is_temporary(name) and name not in context.search_path
 
 
 def sequence_of(context: StatementContext, name: str | int) -> SequenceDefinition:
-    """By name or oid. Raises RelationUnknown."""
+    """Return the sequence with this name or oid. Raise RelationUnknown if there is none."""
     found = _index(context).sequences.get(_regclass(context, str(name)))
     if found is None:
         raise RelationUnknown(f"Sequence '{name}' unknown")
@@ -235,7 +247,7 @@ def sequence_of(context: StatementContext, name: str | int) -> SequenceDefinitio
 
 
 def _current_value(context: StatementContext, name: str | int | None = None) -> int:
-    """``currval``; without a name ``lastval``."""
+    """Implement ``currval``, or ``lastval`` if no name is given: return the value that the session last allocated."""
     drawn = context.drawn or {}
     key = next(reversed(drawn), "") if name is None else sequence_of(context, name).key
     if key not in drawn:
@@ -244,6 +256,7 @@ def _current_value(context: StatementContext, name: str | int | None = None) -> 
 
 
 def _serial_sequence(context: StatementContext, table: str, column: str) -> str | None:
+    """Implement pg_get_serial_sequence: return the name of the sequence that a column owns, or None."""
     found = _index(context).tables.get(_to_regclass(context, table) or 0)
     owned = own_sequences([found] if found else [])
     return next((sequence.sql_name for sequence in owned if sequence.column == column), None)
@@ -262,6 +275,7 @@ def _to_regtype(context: StatementContext, text: str) -> int | None:
 
 
 def _regtype(context: StatementContext, text: str) -> int:
+    """Cast a type name or an oid in digits to regtype. Raise ConversionError for an unknown name."""
     number = _oid_of_number(text)
     oid = _to_regtype(context, text) if number is None else number
     if oid is None:
@@ -283,6 +297,7 @@ def _is_type_visible(context: StatementContext, oid: int) -> bool:
 
 
 def catalog_function(name: str, types: str, row: Callable[..., object], *, takes_null: bool = False) -> Declaration:
+    """Declare a function that reads the statement's catalog. ``types`` holds signatures separated by "; "."""
     return Declaration(
         name=name,
         signatures=signatures(*types.split("; ")),
@@ -295,7 +310,7 @@ def catalog_function(name: str, types: str, row: Callable[..., object], *, takes
 
 
 def _regnamespace(context: StatementContext, schema: int | str) -> int | str:
-    """The name of a schema's oid, or the oid of a name."""
+    """Convert a schema name to its oid, or a schema oid to its name."""
     if isinstance(schema, str):
         name = name_parts(schema)[-1]
         if name not in _schemas(context):
@@ -344,12 +359,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
 )
 
-#: The facts given last, with the state and the user.
+#: The most recently built catalog, with the cluster state and the user it was built for.
 _FACTS: Final[list[tuple[ClusterState, str, CatalogFacts]]] = []
 
 
 def facts_for(state: ClusterState, user: str) -> CatalogFacts:
-    """The relations of the state that the user may know of, made once for who asked last."""
+    """Return the catalog objects of a cluster state that the user may see. The most recent result is cached."""
     for known, of, facts in _FACTS:
         if known is state and of == user:
             return facts

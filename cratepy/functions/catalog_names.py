@@ -1,6 +1,6 @@
-"""Names and object ids of types and system relations, as PostgreSQL's catalog functions need them.
+"""Converts between the names and oids of built-in types and system relations, for PostgreSQL's catalog functions.
 
-In: a name or an oid. Out: the other. Source: PostgreSQL's ``format_type`` and ``to_regtype``; the oids of CrateDB's types.
+It follows PostgreSQL's ``format_type`` and ``to_regtype``, with the oids of CrateDB's types.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ _TYPMOD_HEADER: Final = 4
 
 
 def format_type(oid: int | None, typmod: int | None) -> str | None:
-    """PostgreSQL's name of a type, with its parameter."""
+    """Return PostgreSQL's name for the type with this oid, including its modifier, as in ``numeric(10,2)``."""
     if oid is None:
         return None
     element = _ARRAY_OIDS.get(oid) if oid not in _POSTGRES_NAMES else None
@@ -73,7 +73,7 @@ def format_type(oid: int | None, typmod: int | None) -> str | None:
 
 @functools.cache
 def _catalog_names() -> dict[int, str]:
-    """The types of pg_type; an array by its element, as PostgreSQL prints it."""
+    """Return the name of each type in pg_type by oid. An array is named ``element[]``, as PostgreSQL prints it."""
     rows = {row["oid"]: row for row in pg_type_facts()}
     plain = {oid: _POSTGRES_NAMES.get(oid, row["typname"]) for oid, row in rows.items()}
     arrays = {oid: f"{plain[row['typelem']]}[]" for oid, row in rows.items() if row["typinput"] == "array_in"}
@@ -81,6 +81,7 @@ def _catalog_names() -> dict[int, str]:
 
 
 def _typmod_text(oid: int, typmod: int | None) -> str:
+    """Return the suffix for a type modifier, such as ``(10,2)``, or an empty string."""
     if typmod is None or typmod < 0:
         return ""
     if oid in (1042, 1043) and typmod >= _TYPMOD_HEADER:
@@ -109,13 +110,13 @@ def _oids_by_type_name() -> dict[str, int]:
 
 
 def type_oid_of_name(name: str) -> int | None:
-    """The oid of a type's name in either spelling; None if there is none."""
+    """Return the oid of a type by its PostgreSQL or CrateDB name, or None if it is unknown."""
     plain = name.strip().lower().removeprefix("pg_catalog.").strip('"')
     return _oids_by_type_name().get(plain)
 
 
 def system_relation_oid(name: str) -> int | None:
-    """The oid of a system table by its name, with or without its schema; None if there is none."""
+    """Return the oid of a system table by its qualified or unqualified name, or None if it is unknown."""
     schema, _, table = name.replace('"', "").rpartition(".")
     schemas = (schema,) if schema else ("pg_catalog", "sys", "information_schema")
     for candidate in schemas:
@@ -126,7 +127,7 @@ def system_relation_oid(name: str) -> int | None:
 
 
 def system_relation_name(oid: int) -> str | None:
-    """The name ``regclass`` prints for a system table."""
+    """Return the name that ``regclass`` prints for a system table, or None if the oid is not one."""
     for name, known in system_relation_oids().items():
         if known == oid:
             return name.name if name.schema == "pg_catalog" else str(name)
@@ -134,5 +135,5 @@ def system_relation_name(oid: int) -> str | None:
 
 
 def type_name(data_type: DataType) -> str:
-    """What ``pg_typeof`` prints."""
+    """Return the name that ``pg_typeof`` prints for a type."""
     return data_type.name if data_type.kind not in ("text", "character", "numeric", "bit") else data_type.kind

@@ -1,7 +1,8 @@
-"""Aggregates computed in Python over the values of a group: those the engine has no equal for.
+"""Computes aggregates in Python from the values of one group, for the cases that the engine cannot compute.
 
-In: for each argument the list of its values in the group (NULLs included, FILTER applied). Out: the SQL value. Source:
-CrateDB's aggregations; percentile is exact here (CrateDB estimates with a t-digest), as is hyperloglog_distinct.
+A collector takes one list per argument, with that argument's values in the group (including NULLs, after FILTER), and
+returns the SQL value. The functions follow CrateDB's, except that percentile (a t-digest estimate there) and
+hyperloglog_distinct are exact.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ Collector = Callable[..., Any]
 Types = tuple[DataType, ...]
 _TOPK_DEFAULT: Final = 8
 _TOPK_LIMIT_MAX: Final = 5_000
-#: Of hyperloglog_distinct: the least and the largest.
+#: The smallest and the largest precision of hyperloglog_distinct.
 PRECISIONS: Final = (4, 18)
 
 
@@ -37,11 +38,14 @@ def _as_floats(values: list[Any]) -> list[float]:
 
 
 def _first_constant(values: list[Any]) -> Any:
-    """An argument that is the same for every row, such as a fraction."""
+    """Return the value of an argument that is the same in every row, such as a fraction, or None if
+    there are no rows.
+    """
     return next(iter(values), None)
 
 
 def _keyed(values: list[Any], data_type: DataType) -> dict[Any, list[Any]]:
+    """Group values that are equal in SQL, keeping the order of first appearance."""
     groups: dict[Any, list[Any]] = {}
     for value in values:
         groups.setdefault(repr(order_key(value, data_type)), []).append(value)
@@ -53,7 +57,7 @@ def _any_value(_types: Types, _result: DataType) -> Collector:
 
 
 def _only(_types: Types, _result: DataType) -> Collector:
-    """The value of a scalar subquery."""
+    """Return the collector for a scalar subquery, which yields its single value and raises if there are several."""
 
     def only(values: list[Any]) -> Any:
         if len(values) > 1:
@@ -72,7 +76,7 @@ def _collect_set(types: Types, _result: DataType) -> Collector:
 
 
 def _merge_sets(types: Types, result: DataType) -> Collector:
-    """Sets of parts: what collect_set makes of all their values."""
+    """Return the collector that unites partial ``collect_set`` results."""
     element = result.element
     assert element is not None
     collect = _collect_set((element,), result)
@@ -94,11 +98,13 @@ def _string_agg(_types: Types, _result: DataType) -> Collector:
 
 
 def _count(types: Types, _result: DataType) -> Collector:
-    """Of a type the engine cannot tell apart; DISTINCT arrives as distinct by bits, so equal values are told here."""
+    """Return the collector that counts non-NULL values, for types that the engine cannot compare."""
     return lambda values: len(_present(values))
 
 
 def _extreme(choose: Callable[..., Any]) -> Callable[[Types, DataType], Collector]:
+    """Return a collector factory for ``min`` or ``max``, whichever ``choose`` is."""
+
     def make(types: Types, _result: DataType) -> Collector:
         return lambda values: choose(_present(values), key=lambda value: order_key(value, types[0]), default=None)
 
@@ -106,6 +112,8 @@ def _extreme(choose: Callable[..., Any]) -> Callable[[Types, DataType], Collecto
 
 
 def _extreme_by(choose: Callable[..., Any]) -> Callable[[Types, DataType], Collector]:
+    """Return a collector factory for ``min_by`` or ``max_by``. ``choose`` is ``min`` or ``max``."""
+
     def make(types: Types, _result: DataType) -> Collector:
         def extreme_by(values: list[Any], keys: list[Any]) -> Any:
             pairs = [(value, key) for value, key in zip(values, keys, strict=True) if key is not None]
@@ -118,6 +126,8 @@ def _extreme_by(choose: Callable[..., Any]) -> Callable[[Types, DataType], Colle
 
 
 def _sum(_types: Types, result: DataType) -> Collector:
+    """Return the collector that sums numerics or intervals."""
+
     def sum_intervals(values: list[Any]) -> Any:
         present = _present(values)
         if not present:
@@ -135,6 +145,8 @@ def _sum(_types: Types, result: DataType) -> Collector:
 
 
 def _average(types: Types, result: DataType) -> Collector:
+    """Return the collector that averages numerics or intervals."""
+
     def average(values: list[Any]) -> Any:
         present = _present(values)
         if not present:
@@ -148,11 +160,13 @@ def _average(types: Types, result: DataType) -> Collector:
 
 
 def _interval_ms(value: list[int]) -> int:
-    """The length of an interval whose months have 30 days."""
+    """Return the length of an interval in milliseconds, counting a month as 30 days."""
     return value[0] * 30 * DAY_MS + value[1] * DAY_MS + value[2]
 
 
 def _spread(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
+    """Return a collector factory for the variance or, with ``is_root``, the standard deviation."""
+
     def make(types: Types, result: DataType) -> Collector:
         def spread(values: list[Any]) -> Any:
             present = [decimal_of(value) for value in _present(values)]
@@ -173,7 +187,10 @@ def _spread(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Co
 
 
 def _merged_spread(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
-    """Chan's formula over (count, mean, population variance) of each part."""
+    """Return a collector factory that merges partial variances with Chan's formula.
+
+    Each partial aggregate is (count, mean, population variance). ``is_root`` gives the standard deviation.
+    """
 
     def make(_types: Types, _result: DataType) -> Collector:
         def merged(counts: list[Any], means: list[Any], variances: list[Any]) -> float | None:
@@ -203,14 +220,14 @@ def _geometric_mean(_types: Types, _result: DataType) -> Collector:
             return None
         try:
             return math.exp(math.fsum(map(_logarithm, present)) / len(present))
-        except ValueError:  # infinity and its negative
+        except ValueError:  # both +infinity and -infinity occur
             return math.nan
 
     return geometric_mean
 
 
 def _logarithm(value: float) -> float:
-    """IEEE 754's: of 0 it is minus infinity, of less NaN."""
+    """Return the natural logarithm as in IEEE 754: minus infinity for 0, and NaN for a negative number."""
     if value == 0:
         return -math.inf
     return math.log(value) if value > 0 else math.nan
@@ -222,7 +239,10 @@ def check_fraction(fraction: float) -> None:
 
 
 def wanted_fractions(wanted: Any) -> list[float]:
-    """The fractions of percentile: its second argument or what is in it. Raises SQLParseError."""
+    """Return the second argument of ``percentile`` as a list of fractions.
+
+    Raise SQLParseError if it is empty or has NULL.
+    """
     fractions = wanted if isinstance(wanted, list) else [wanted]
     if not fractions or any(fraction is None for fraction in fractions):
         raise SQLParseError("no fraction value specified")
@@ -230,12 +250,14 @@ def wanted_fractions(wanted: Any) -> list[float]:
 
 
 def _quantile(ordered: list[Any], fraction: float) -> Any:
+    """Return the element at the given fraction of a sorted list, without interpolating."""
     check_fraction(fraction)
     found = ordered[min(int(fraction * len(ordered)), len(ordered) - 1)]
     return found if isinstance(found, list) else float(found)
 
 
 def _nan_last(number: float) -> tuple[bool, float]:
+    """Return a sort key that puts NaN after all numbers."""
     return math.isnan(number), number
 
 
@@ -268,6 +290,8 @@ def _median(types: Types, _result: DataType) -> Collector:
 
 
 def _distinct_count(types: Types, _result: DataType) -> Collector:
+    """Return the collector for hyperloglog_distinct, which counts distinct values exactly."""
+
     def distinct_count(values: list[Any], precisions: list[Any] | None = None) -> int:
         precision = _first_constant(precisions or [])
         if precision is not None and not PRECISIONS[0] <= precision <= PRECISIONS[1]:
@@ -278,7 +302,7 @@ def _distinct_count(types: Types, _result: DataType) -> Collector:
 
 
 def topk_limit(limit: int | None = _TOPK_DEFAULT, capacity: int | None = None) -> int:
-    """How many of the most frequent values to tell. Raises SQLParseError."""
+    """Return how many of the most frequent values ``topk`` reports. Raise SQLParseError for an invalid argument."""
     if limit is None or not 0 < limit <= _TOPK_LIMIT_MAX:
         raise SQLParseError(f"Limit parameter for topk must be between 0 and 10_000. Got: {limit}")
     if capacity is not None and (capacity < 1 or capacity & (capacity - 1)):
@@ -308,13 +332,14 @@ def _topk(types: Types, _result: DataType) -> Collector:
 
 
 def shown_item(value: Any, data_type: DataType) -> Any:
+    """Convert a value to its form in the result of ``topk``: a numeric becomes a float, an interval text."""
     if data_type.kind == "numeric":
         return float(value)
     return text_of(value, data_type) if data_type.kind == "interval" else value
 
 
 def _lttb(_types: Types, _result: DataType) -> Collector:
-    """Largest triangle three buckets (Steinarsson 2013): the points that keep the shape of a line."""
+    """Return the collector that downsamples a time series with Largest-Triangle-Three-Buckets (Steinarsson 2013)."""
 
     def lttb(times: list[Any], heights: list[Any], limits: list[Any]) -> Any:
         pairs = [(x, y) for x, y in zip(times, heights, strict=True) if x is not None and y is not None]
@@ -331,6 +356,7 @@ def _lttb(_types: Types, _result: DataType) -> Collector:
 
 
 def _largest_triangles(points: list[tuple[Any, Any]], limit: int) -> list[tuple[Any, Any]]:
+    """Pick about ``limit`` of the sorted points, including both ends, that preserve the shape of the line."""
     chosen = [points[0]]
     buckets = max(limit - 2, 0)
     size = (len(points) - 2) / buckets if buckets else 0.0
@@ -382,5 +408,5 @@ _MAKERS: Final[dict[str, Callable[[Types, DataType], Collector]]] = {
 
 
 def collector(name: str, types: Types, result: DataType) -> Collector:
-    """The Python function of an aggregate for arguments of these types."""
+    """Return the Python implementation of the aggregate ``name`` for these argument and result types."""
     return _MAKERS[name](types, result)

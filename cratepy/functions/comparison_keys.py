@@ -1,10 +1,12 @@
-"""Maps floats, and values that contain floats, to keys that have the same bits when SQL takes the values for equal.
+"""Maps floats, and values that contain floats, to keys whose bits are equal whenever SQL treats the values as equal.
 
 As in PostgreSQL, -0.0 equals 0.0, and every NaN equals every other NaN and is greater than all numbers. The engine
 sorts and hashes floats by their bits, so a NaN with the sign bit (which ``inf - inf`` and ``-x`` produce) would be the
 least value, and -0.0 would come before 0.0. The engine therefore compares, sorts, groups and joins keys instead of
-values. A key has the type of its value, with 0.0 in place of -0.0 and one positive NaN in place of all others. The
-key of an object also has its keys in sorted order, which makes no difference to equality.
+values.
+
+A key has the type of its value, with 0.0 in place of -0.0 and one positive NaN in place of all others. The key of an
+object also has its fields in sorted order, because their order does not affect equality.
 """
 
 from __future__ import annotations
@@ -53,17 +55,21 @@ def comparison_key(expression: Expression) -> Expression:
 
 
 def canonicalize_nan(expression: Expression) -> Expression:
-    """Return a float with one NaN for all NaNs, which no client can tell from the original. Other types pass."""
+    """Wrap a float expression so that all NaNs get the same bits, which clients cannot notice.
+
+    Return others unchanged.
+    """
     is_float = expression.type.kind in FLOAT_KINDS and needs_comparison_key(expression)
     return Call("_canonical_nan", (expression,), expression.type) if is_float else expression
 
 
 def reciprocal(number: Expression) -> Expression:
-    """Return 1 divided by a float. That tells -0.0 from 0.0, because it gives infinities of different signs."""
+    """Return the expression ``1 / number``, which distinguishes -0.0 from 0.0 by the sign of the infinity."""
     return Call("op_/", (Literal(1.0, number.type), number), number.type)
 
 
 def _key_of_value(value: Any, data_type: DataType) -> Any:
+    """Return the comparison key of a single SQL value."""
     if isinstance(value, float):
         return math.nan if math.isnan(value) else value + 0.0
     if isinstance(value, list):
@@ -99,11 +105,15 @@ def comparison_keys_of_array(array: pa.Array, data_type: DataType) -> pa.Array:
 
 
 def _key_of_json(text: str) -> str:
+    """Return the comparison key of a JSON text: the same document with sorted keys and canonical numbers."""
     return msgspec.json.encode(_JSON_DECODER.decode(text), order="sorted").decode()
 
 
 def _key_of_json_number(text: str) -> str:
-    """Spell a whole number as an integer: a key that was widened holds 1 in its older rows and 1.0 in its newer ones."""
+    """Return the canonical spelling of a JSON number, which has no trailing ``.0``.
+
+    An object key whose type was widened holds 1 in older rows and 1.0 in newer ones.
+    """
     return "0" if text == "-0.0" else text.removesuffix(".0")
 
 

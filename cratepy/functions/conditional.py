@@ -1,7 +1,7 @@
-"""Conditional functions: COALESCE, NULLIF, GREATEST, LEAST, IF. CASE is its own expression.
+"""Implements CrateDB's conditional functions COALESCE, NULLIF, GREATEST, LEAST and IF.
 
-Source: CrateDB's conditional functions; GREATEST and LEAST ignore NULLs. ``case`` is declared for its typing only: the
-analyzer resolves ``case(boolean, T, …)`` and builds a Case expression.
+GREATEST and LEAST ignore NULLs. CASE has its own expression class. ``case`` is declared here only for type resolution:
+the analyzer resolves ``case(boolean, T, …)`` and builds a Case expression.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ def _nullif_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
 
 
 def _extreme_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    """Return a row function factory for GREATEST or LEAST. ``choose`` is ``max`` or ``min``."""
+
     def make(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         def extreme(*values: Any) -> Any:
             present = [value for value in values if value is not None]
@@ -45,6 +47,7 @@ def _computed_by_evaluator(*_values: Any) -> Any:
 
 
 def _native_extreme(name: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
+    """Return a template chooser that uses the engine's ``greatest`` or ``least`` for the types it orders correctly."""
     native = {"byte", "smallint", "integer", "bigint", "text", "timestamp with time zone"}
     native |= {"timestamp without time zone", "date", "numeric", "boolean"}
     return lambda _arguments, result: f"{name}({{args}})" if result.kind in native else None
@@ -95,7 +98,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         takes_null=True,
         doc="the second argument if the condition is true, else the third",
     ),
-    # No statement can call these two, since they have no signatures. Being costly keeps an operand from being folded.
+    # These two have no signatures, so SQL cannot call them. ``is_costly`` keeps an operand from being constant-folded.
     Declaration(name=BIND, signatures=(), row=_computed_by_evaluator, takes_null=True),
     Declaration(name=BOUND_OPERAND, signatures=(), row=_computed_by_evaluator, is_costly=True),
     Declaration(

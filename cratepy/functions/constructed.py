@@ -1,7 +1,8 @@
-"""Reads, writes and orders the values of enums, composite types and ranges.
+"""Parses, formats and orders the values of enum, composite and range types.
 
-Their SQL value is PostgreSQL's text in one canonical form, so storage and the engine keep, group and join them as texts. Readers raise
-ValueError. Formats: PostgreSQL's manual, sections 8.7, 8.16.6 and 8.17.5.
+Such a value is represented by its PostgreSQL text in one canonical form, so storage and the engine can store, group and
+join it as a string. The parsers raise ValueError. The formats are in PostgreSQL's manual, sections 8.7, 8.16.6 and
+8.17.5.
 """
 
 from __future__ import annotations
@@ -21,15 +22,15 @@ _QUOTING: Final = re.compile(r'"((?:[^"\\]++|\\.|"")*+)"|\\(.)', re.DOTALL)
 _ESCAPED: Final = re.compile(r'[\\"](.)', re.DOTALL)
 _BARE_PART: Final = re.compile(r'[^\s",()\\]+')
 _BARE_ITEM: Final = re.compile(r'(?!null\Z)[^\s",{}\\]+', re.IGNORECASE)
-#: From one value to the next in discrete ranges, whose canonical form is ``[lower,upper)``.
+#: The step between consecutive values of a discrete range, whose canonical form is ``[lower,upper)``.
 _STEPS: Final = {"integer": 1, "bigint": 1, "date": DAY_MS}
 
-#: A place between two values of a range's type; cuts are compared as tuples.
+#: A boundary between two values of a range's element type. Boundaries compare as tuples.
 Cut = tuple[int, Any, bool]
 
 
 class Bounds(NamedTuple):
-    """A range that is not empty. A bound of None is infinite."""
+    """The bounds of a non-empty range. A bound of None is infinite."""
 
     lower: Any
     upper: Any
@@ -38,7 +39,7 @@ class Bounds(NamedTuple):
 
 
 def constructed_value(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> str:
-    """The cast of a text, a row or, as JSON brings them, an object."""
+    """Cast a string, a row or a JSON object to the canonical text of an enum, composite or range type."""
     assert target.named is not None
     if target.kind == "composite" and isinstance(value, dict) and value.keys() <= {f.name for f in target.attributes}:
         parts = [
@@ -58,11 +59,11 @@ def constructed_value(value: Any, source: DataType, target: DataType, *, is_impl
 
 
 def constructed_order(value: str, data_type: DataType) -> Any:
-    """See :func:`order_key`."""
+    """Return the sort key of an enum, composite or range value, for :func:`order_key`."""
     assert data_type.named is not None
     if data_type.kind == "enum":
         labels = data_type.named.labels
-        # A label that was added while the statement runs comes last.
+        # A label that was added while the statement runs sorts last.
         return (labels.index(value), "") if value in labels else (len(labels), value)
     if data_type.kind == "range":
         bounds = range_bounds(value, data_type)
@@ -72,6 +73,7 @@ def constructed_order(value: str, data_type: DataType) -> Any:
 
 
 def composite_parts(text: str, data_type: DataType) -> list[Any]:
+    """Parse the text of a composite value into the SQL values of its attributes."""
     text = text.strip()
     if text[:1] != "(" or text[-1] != ")":
         raise ValueError(text)
@@ -79,10 +81,12 @@ def composite_parts(text: str, data_type: DataType) -> list[Any]:
 
 
 def composite_text(parts: Sequence[Any], data_type: DataType) -> str:
+    """Format attribute values as the canonical text of a composite value."""
     return f"({_joined(parts, data_type)})"
 
 
 def range_bounds(text: str, data_type: DataType) -> Bounds | None:
+    """Parse the text of a range into its bounds. Return None for the empty range."""
     text = text.strip()
     if text.lower() == EMPTY:
         return None
@@ -93,7 +97,7 @@ def range_bounds(text: str, data_type: DataType) -> Bounds | None:
 
 
 def range_text(bounds: Bounds | None, data_type: DataType) -> str:
-    """The canonical text. Raises BadRequest if the bounds are in the wrong order."""
+    """Format a range in canonical form. None is the empty range. Raise BadRequest if the bounds are reversed."""
     if bounds is None:
         return EMPTY
     start, end = cuts(bounds, data_type)
@@ -114,11 +118,14 @@ def range_text(bounds: Bounds | None, data_type: DataType) -> str:
 
 
 def _next(value: int | None, of: DataType) -> Any:
+    """Return the successor of a value of a discrete type. None stays None."""
     return None if value is None else convert(convert(str(value + _STEPS[of.kind]), TEXT, BIGINT), BIGINT, of)
 
 
 def cuts(bounds: Bounds, data_type: DataType) -> tuple[Cut, Cut]:
-    """Where a range begins and ends: at an infinity, or before or behind a value."""
+    """Return the comparable boundaries at which a range starts and ends: an infinity, or just before or
+    after a value.
+    """
     of = data_type.attributes[0].type
     return (
         (-1, 0, False) if bounds.lower is None else (0, order_key(bounds.lower, of), not bounds.includes_lower),
@@ -127,7 +134,7 @@ def cuts(bounds: Bounds, data_type: DataType) -> tuple[Cut, Cut]:
 
 
 def _parts(text: str, data_type: DataType) -> list[Any]:
-    """The values between commas; nothing at all is NULL."""
+    """Parse comma-separated fields into values of the type's attributes. An empty field is NULL."""
     parts, position, attributes = [], 0, data_type.attributes
     for number, field in enumerate(attributes, 1):
         found = _PART.match(text, position)
@@ -143,15 +150,18 @@ def _parts(text: str, data_type: DataType) -> list[Any]:
 
 
 def _joined(parts: Sequence[Any], data_type: DataType) -> str:
+    """Format values as the comma-separated fields of a composite or range, quoting where needed."""
     pairs = zip(parts, data_type.attributes, strict=True)
     return ",".join("" if part is None else _quoted(_text(part, field.type), _BARE_PART, '""') for part, field in pairs)
 
 
 def _quoted(text: str, bare: re.Pattern[str], quote: str) -> str:
+    """Quote a string unless it matches ``bare``. ``quote`` replaces each double quote inside it."""
     return text if bare.fullmatch(text) else '"' + text.replace("\\", "\\\\").replace('"', quote) + '"'
 
 
 def _text(value: Any, data_type: DataType) -> str:
+    """Format one attribute value as PostgreSQL does, before quoting."""
     element = data_type.element
     if element is None or element.element is not None:
         return text_of(value, data_type) + ("+00" if data_type == TIMESTAMPTZ else "")

@@ -1,4 +1,4 @@
-"""Declares the functions of enums and composite types, and what the engine sorts them and ranges by."""
+"""Declares the functions on enums and composite types, and the key by which the engine sorts them and ranges."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ _EXPONENT_BIAS: Final = 5_000_000
 
 
 def sort_text(key: Any) -> str:
-    """A text that sorts as Python sorts the key, which is made of numbers, texts and sequences. None is the beginning of another."""
+    """Encode a key of numbers, strings and sequences as a string that sorts as Python sorts the key.
+
+    No encoding is a prefix of another.
+    """
     if isinstance(key, str):
         return f"'{key.encode().hex()} "
     if isinstance(key, list | tuple):
@@ -34,11 +37,12 @@ def sort_text(key: Any) -> str:
 
 
 def _sort_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str], str]:
+    """Return the row function that maps an enum, composite or range value to its sortable string."""
     return lambda value: sort_text(constructed_order(value, arguments[0]))
 
 
 def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
-    """Each different value is looked at once."""
+    """Return the kernel that maps enum, composite or range values to sortable strings, once per distinct value."""
 
     def kernel(values: Any) -> Any:
         encoded = values.cast(pa.string()).dictionary_encode()
@@ -49,6 +53,8 @@ def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[
 
 
 def _of_labels(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+    """Declare an enum function. ``compute`` receives the enum's labels followed by the arguments."""
+
     def row_of(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
         named = arguments[0].named
         if named is None or arguments[0].kind != "enum":
@@ -59,6 +65,7 @@ def _of_labels(name: str, types: str, compute: Callable[..., Any]) -> Declaratio
 
 
 def _between(labels: list[str], *ends: str | None) -> list[str]:
+    """Implement enum_range: return the labels between two ends, inclusive. A missing end is unbounded."""
     first, last = ends if len(ends) == 2 else (None, None)
     return labels[labels.index(first) if first in labels else None : labels.index(last) + 1 if last in labels else None]
 

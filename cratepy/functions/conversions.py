@@ -1,8 +1,8 @@
-"""Which type can be cast to which: explicitly, and implicitly by the analyzer.
+"""Decides which types can be cast to which, explicitly or implicitly. :mod:`cratepy.functions.casts` converts the
+values.
 
-In: two types. Out: yes or no; how a value is converted is :mod:`cratepy.functions.casts`. Source: CrateDB's
-``DataTypes.ALLOWED_CONVERSIONS`` as its answers show it. Wider than CrateDB, explicitly only: ``uuid``, ``interval``,
-``json`` and ``time with time zone`` to text, and text to arrays of anything.
+The rules follow the observed behaviour of CrateDB's ``DataTypes.ALLOWED_CONVERSIONS``. In addition, explicit casts are
+allowed from ``uuid``, ``interval``, ``json`` and ``time with time zone`` to text, and from text to any array.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ _EXPLICIT: Final[dict[str, frozenset[str]]] = {
 
 
 def can_cast(source: DataType, target: DataType, *, explicit: bool) -> bool:
-    """Whether a cast is allowed at all; a value may still refuse it."""
+    """Return True if ``source`` may be cast to ``target``. The cast can still fail for a particular value."""
     if source == target or source.kind == "undefined" or target.kind == "undefined":
         return True
     if source.kind == "array":

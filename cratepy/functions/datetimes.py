@@ -1,8 +1,8 @@
-"""Dates and times: extract, date_trunc, date_bin, time zones, age, the statement's clock.
+"""Implements the date and time functions: extract, date_trunc, date_bin, time zones, age and the current time.
 
-``extract(field from x)`` is a call of ``extract_<field>``. Timestamps are milliseconds since 1970 in UTC. Everything
-that means "now" reads the statement's one timestamp from the context. Source: CrateDB's scalar.timestamp and
-scalar.DateTruncFunction; the week starts on Monday (day of week 1 to 7, ISO weeks).
+``extract(field from x)`` is a call of ``extract_<field>``. Timestamps are milliseconds since 1970 in UTC. All functions
+that mean "now" read the statement's start time from the context. They follow CrateDB's scalar.timestamp and
+scalar.DateTruncFunction: weeks are ISO weeks that start on Monday, and the days of the week are 1 to 7.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from cratepy.functions.time_kernels import by_day, interval_seconds, shifted, ti
 from cratepy.functions.values import checked_integer
 from cratepy.model.types import DataType
 
-#: The start of the year 10000. A float of this size or more that is compared with a time counts milliseconds.
+#: The start of the year 10000 in seconds. A float this large that is compared with a timestamp means milliseconds.
 FLOAT_SECONDS_MAX: Final = 253_402_300_800
 _EPOCH_WEEKDAY: Final = 3  # 1970-01-01 was a Thursday; Monday is 0.
 _YEAR_S: Final = 31_557_600  # PostgreSQL's 365.25 days.
@@ -36,14 +36,14 @@ _TIMESTAMP_FIELDS: Final = ("timestamp -> integer", "timestamptz -> integer", "d
 
 
 def iso_week(days: int) -> tuple[int, int]:
-    """ISO year and week of a day number."""
+    """Return the ISO year and week of a day counted from 1970-01-01."""
     thursday = days - (days + _EPOCH_WEEKDAY) % 7 + 3
     year = civil_from_days(thursday)[0]
     return year, (thursday - days_from_civil(year, 1, 1)) // 7 + 1
 
 
 def _date_field(compute: Callable[[int, int, int, int], int]) -> Callable[[int], int]:
-    """A field of year, month, day and day number."""
+    """Return a function that extracts a field from a timestamp by calling ``compute(year, month, day, epoch_day)``."""
 
     def extract(timestamp: int) -> int:
         days = timestamp // DAY_MS
@@ -53,6 +53,7 @@ def _date_field(compute: Callable[[int, int, int, int], int]) -> Callable[[int],
 
 
 def _time_field(unit_ms: int, modulus: int) -> Callable[[int], int]:
+    """Return a function that extracts a time-of-day field, whose unit is ``unit_ms``, from a timestamp."""
     return lambda timestamp: timestamp % DAY_MS // unit_ms % modulus
 
 
@@ -76,6 +77,7 @@ def _truncated(value: int, by: int) -> int:
 
 
 def _part(value: int, by: int, modulus: int) -> int:
+    """Return ``abs(value) // by % modulus`` with the sign of ``value``."""
     magnitude = abs(value) // by % modulus
     return -magnitude if value < 0 else magnitude
 
@@ -89,7 +91,7 @@ _FROM_INTERVAL: Final[dict[str, Callable[[list[int]], int]]] = {
     "minute": lambda value: _part(value[2], 60_000, 60),
     "second": lambda value: _part(value[2], 1_000, 60),
 }
-#: The engine's own date_part where it means the same.
+#: The fields for which the engine's date_part gives the same result, with their names there.
 _NATIVE_PARTS: Final = {
     "year": "year",
     "quarter": "quarter",
@@ -146,6 +148,7 @@ def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[
 
 
 def _start_of_month(days: int, months: int) -> int:
+    """Return the timestamp at which the period of ``months`` months that contains this epoch day starts."""
     year, month, _ = civil_from_days(days)
     return days_from_civil(year, (month - 1) // months * months + 1, 1) * DAY_MS
 
@@ -177,7 +180,7 @@ def _date_trunc(unit: str, *arguments: Any) -> int:
     first = from_local(start, zone)
     if unit.lower() not in _OF_THE_CLOCK:
         return first
-    # Where clocks are put back an hour comes twice: the start is the one the timestamp belongs to.
+    # When clocks go back an hour occurs twice. Use the occurrence that contains the timestamp.
     second = from_local(start, zone, is_second=True)
     return second if first < second <= timestamp else first
 
@@ -187,6 +190,7 @@ def _date_trunc_arrow(arguments: tuple[DataType, ...], result: DataType) -> Call
 
 
 def _truncated_in_zone(values: Any, unit: str, name: str) -> Any:
+    """Apply date_trunc in the time zone ``name`` to a NumPy array of timestamps. Return None for an unknown unit."""
     truncate: Any = _TRUNCATE.get(unit.lower())
     if truncate is None:
         return None
@@ -199,6 +203,7 @@ def _truncated_in_zone(values: Any, unit: str, name: str) -> Any:
 
 
 def _date_bins(values: Any, step: list[int], origin: int) -> Any:
+    """Apply date_bin to a NumPy array of timestamps. Return None if the step needs the row function."""
     width = abs(step[1] * DAY_MS + step[2])
     return None if step[0] or not 0 < width < 2**60 else values - (values - origin % width) % width
 
@@ -223,7 +228,10 @@ _UNKNOWN_ZONES: Final = frozenset({"EST", "MST", "HST"})
 
 @functools.lru_cache(maxsize=_ZONES_CACHED)
 def time_zone(name: str, message: str) -> datetime.tzinfo:
-    """A zone by its name or offset; Java's short names (EST) are not known, as in CrateDB."""
+    """Return the time zone for a name or an offset, or raise SQLParseError with ``message`` formatted with the name.
+
+    As in CrateDB, Java's short names such as EST are not accepted.
+    """
     if name in ("Z", "UTC", "GMT", "UT"):
         return datetime.UTC
     match = _OFFSET.fullmatch(name)
@@ -240,13 +248,13 @@ def time_zone(name: str, message: str) -> datetime.tzinfo:
 
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1)
-#: Offsets outside of these years are those of their first and last year.
+#: Timestamps outside this range use the UTC offset at its nearest end.
 _FIRST_MS: Final = -62_135_596_800_000 + DAY_MS
 _LAST_MS: Final = 253_402_300_799_999 - DAY_MS
 
 
 def to_local(timestamp: int, zone: datetime.tzinfo) -> int:
-    """The wall clock of the zone, as if it were UTC."""
+    """Convert a UTC timestamp to the zone's wall-clock time, also in epoch milliseconds."""
     near = min(max(timestamp, _FIRST_MS), _LAST_MS)
     moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=datetime.UTC)
     offset = moment.astimezone(zone).utcoffset()
@@ -255,9 +263,10 @@ def to_local(timestamp: int, zone: datetime.tzinfo) -> int:
 
 
 def from_local(local: int, zone: datetime.tzinfo, *, is_second: bool = False) -> int:
-    """The instant at which the zone's wall clock shows ``local``; in a gap the clock before it counts.
+    """Convert a wall-clock time in the zone to a UTC timestamp.
 
-    Where clocks are put back it shows the same twice: ``is_second`` chooses.
+    A time in a daylight-saving gap uses the offset before the gap. For a time that occurs twice, ``is_second`` selects
+    the later occurrence.
     """
     near = min(max(local, _FIRST_MS), _LAST_MS)
     moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=zone, fold=int(is_second))
@@ -303,6 +312,7 @@ def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callab
 
 
 def _now(context: Any, precision: int | None = None) -> int:
+    """Return the statement's start time, truncated to ``precision`` fractional digits."""
     now: int = context.now_ms
     if precision is None:
         return now
@@ -328,6 +338,7 @@ def _age(context: Any, left: int, right: int | None = None) -> list[int]:
 
 
 def _extract(field: str) -> Declaration:
+    """Build the declaration of ``extract_<field>``."""
     interval = () if field in _NOT_OF_INTERVALS else ("interval -> integer",)
     return Declaration(
         name=f"extract_{field}",

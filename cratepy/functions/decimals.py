@@ -1,6 +1,6 @@
-"""Transcendental functions of decimals, with 34 digits: what CrateDB's big-math library computes for NUMERIC.
+"""Computes transcendental functions of decimals to 34 digits, as CrateDB's big-math library does for NUMERIC.
 
-In and out: :class:`decimal.Decimal`. Computed with guard digits and rounded half up once at the end.
+Each function takes and returns :class:`decimal.Decimal`. It works with guard digits and rounds half up once at the end.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _TERMS_MAX: Final = 400
 
 @functools.cache
 def pi() -> Decimal:
-    """Machin's formula."""
+    """Return pi at working precision, computed with Machin's formula."""
     with decimal.localcontext(_WORK):
         return _machin()
 
@@ -35,6 +35,7 @@ def _machin() -> Decimal:
 
 
 def _arctan_inverse(number: int) -> Decimal:
+    """Return arctan(1 / number) by its Taylor series."""
     total, power, sign = Decimal(0), _WORK.divide(Decimal(1), Decimal(number)), 1
     for term in range(1, _TERMS_MAX, 2):
         total = _WORK.add(total, _WORK.divide(power * sign, Decimal(term)))
@@ -51,13 +52,14 @@ def _cos(value: Decimal) -> Decimal:
 
 
 def _reduced(value: Decimal) -> Decimal:
+    """Reduce an angle to the range from -pi to pi. Raise RowOverflow if it is too large to reduce accurately."""
     if value.adjusted() >= _GUARD_DIGITS:
         raise RowOverflow(f"the angle has more than {_GUARD_DIGITS} digits before the decimal point")
     return _WORK.remainder_near(value, 2 * pi())
 
 
 def _series(value: Decimal, *, start: int) -> Decimal:
-    """The Taylor series of sine (start 1) or cosine (start 0)."""
+    """Sum the Taylor series of the sine (``start=1``) or the cosine (``start=0``)."""
     square = _WORK.multiply(value, value)
     term = value if start else Decimal(1)
     total = term
@@ -80,7 +82,7 @@ def _cot(value: Decimal) -> Decimal:
 
 
 def _atan(value: Decimal) -> Decimal:
-    """Halve the angle until the series converges fast."""
+    """Return the arctangent, halving the angle first until the series converges quickly."""
     halvings = 0
     while abs(value) > Decimal("0.1"):
         value = _WORK.divide(value, 1 + _WORK.sqrt(1 + _WORK.multiply(value, value)))
@@ -120,7 +122,7 @@ def _atan2(y: Decimal, x: Decimal) -> Decimal:
 
 
 def _no_logarithm(call: str, value: Decimal) -> SQLParseError:
-    """The refusal names what the function of doubles would give."""
+    """Build the error for the logarithm of a non-positive number. It names the result that a double would give."""
     return SQLParseError(f"{call}: given arguments would result in: '{'NaN' if value < 0 else '-Infinity'}'")
 
 
@@ -143,6 +145,8 @@ def _sqrt(value: Decimal) -> Decimal:
 
 
 def _rounded(function: Callable[..., Decimal]) -> Callable[..., Decimal]:
+    """Wrap a function so that it computes with guard digits and rounds its result to 34 digits."""
+
     def rounded(*values: Decimal) -> Decimal:
         try:
             with decimal.localcontext(_WORK):

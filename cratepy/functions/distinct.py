@@ -1,8 +1,7 @@
-"""hyperloglog_distinct as the exact count of distinct values that it is here.
+"""Rewrites hyperloglog_distinct as an exact ``count(DISTINCT x)``.
 
-In: an aggregate. Out: ``count(DISTINCT x)`` if it is a hyperloglog_distinct of values that the engine tells apart, with a
-precision that CrateDB takes; else the aggregate. A module of its own because the planner (which splits distinct counts over the
-nodes) and the engine (which knows the parameters) must decide alike.
+The planner, which distributes distinct counts over the nodes, and the engine, which knows the parameter values, both
+use this module so that they decide alike.
 """
 
 from __future__ import annotations
@@ -16,7 +15,11 @@ from cratepy.model.types import BIGINT
 
 
 def exact_count(aggregate: Aggregate) -> Aggregate:
-    """The aggregate, as a count if it is one. A precision that is wrong is left to be told when rows are there."""
+    """Return ``count(DISTINCT x)`` for a hyperloglog_distinct whose values the engine can compare, else the aggregate
+    itself.
+
+    A call with an invalid precision is not rewritten, so that its error is raised at execution time.
+    """
     if aggregate.function != "hyperloglog_distinct":
         return aggregate
     value, *precision = aggregate.arguments
@@ -33,5 +36,6 @@ def exact_count(aggregate: Aggregate) -> Aggregate:
 
 
 def _is_valid(precision: object) -> bool:
+    """Return True if the value is NULL or a precision that hyperloglog_distinct accepts."""
     low, high = PRECISIONS
     return precision is None or (isinstance(precision, int) and low <= precision <= high)

@@ -1,7 +1,7 @@
-"""Casts as the engine's SQL, where its own cast means what ours means; None where a kernel must do it.
+"""Renders casts as engine SQL, where the engine's own cast has the same meaning as ours.
 
-In: source and target type, the rendered argument. Out: SQL text of the target's Arrow type, or None. The rules of values
-are :mod:`cratepy.functions.casts`; here is only what is exact, total and fast.
+Only casts that are exact, fast and cannot fail are rendered here. The others need a kernel.
+:mod:`cratepy.functions.casts` defines what each cast means.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _INTEGER_DIGITS: Final = 20
 
 
 def arrow_name(data_type: DataType) -> str:
-    """The type as the engine's ``arrow_cast`` spells it."""
+    """Return the name of a SQL type's Arrow type, as the engine's ``arrow_cast`` spells it."""
     return _arrow_name(arrow_type(data_type))
 
 
@@ -46,11 +46,12 @@ def _arrow_name(target: Any) -> str:
 
 
 def arrow_cast(sql: str, data_type: DataType) -> str:
+    """Wrap engine SQL in an ``arrow_cast`` to the Arrow type of ``data_type``."""
     return f"arrow_cast({sql}, '{arrow_name(data_type)}')"
 
 
 def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
-    """The cast in the engine's SQL, or None."""
+    """Return engine SQL that casts the expression ``sql``, or None if the cast needs a kernel."""
     if source == target:
         return sql
     if source.kind == "undefined":
@@ -80,6 +81,7 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
 
 
 def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
+    """Return engine SQL that casts an integer expression, or None if the cast needs a kernel."""
     kind = target.kind
     if kind in _INTEGER_RANK:
         return arrow_cast(sql, target) if _INTEGER_RANK[kind] > _INTEGER_RANK[source.kind] else None
@@ -97,6 +99,7 @@ def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
 
 
 def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
+    """Return engine SQL that casts a timestamp or date expression, or None if the cast needs a kernel."""
     if source.is_timestamp and target.is_timestamp:
         return sql
     if source.kind == "date" and target.is_timestamp:
@@ -108,5 +111,5 @@ def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
 
 
 def _holds(target: DataType, source: DataType) -> bool:
-    """Whether the decimal of the target has room for every value of the source as it is."""
+    """Return True if ``target`` is an Arrow decimal that holds every value of ``source`` exactly."""
     return decimal_digits(target) is not None and common_type(target, source) == target

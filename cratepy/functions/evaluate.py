@@ -1,8 +1,8 @@
-"""Expressions evaluated in Python, one row at a time: the engine's reference implementation.
+"""Evaluates expressions in Python, one row at a time. This is the reference implementation for the engine.
 
-In: a typed expression, the statement's context and a row as a mapping from column id to SQL value. Out: a SQL value.
-Constants, folding and small batches come here, in microseconds; the vectorised engine does the rest and must agree
-(tests run both). A module of its own because ``sql`` folds constants without knowing the engine. No aggregates, no windows.
+A row is a mapping from column id to SQL value. Constant folding and small batches are evaluated here, in microseconds.
+The vectorized engine does the rest and must give the same results, which the tests check. This module does not depend
+on the engine, so ``sql`` can fold constants with it. Aggregates and window functions are not supported.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.types import DataType
 
 Row = Mapping[int, Any]
-#: The row of an expression without columns.
+#: The row to pass for an expression that reads no columns.
 NO_COLUMNS: Final[Row] = {}
 _ROW_FUNCTIONS_CACHED: Final = 4096
 #: The key under which a row holds the values of bound operands. No column has this id.
@@ -46,7 +46,7 @@ OPERANDS_KEY: Final = -(2**62)
 
 
 def value_of(expression: Expression, row: Row, context: StatementContext) -> Any:
-    """The expression's value for a row. Raises a CrateError as the engine would for that row."""
+    """Evaluate an expression for one row. Raises the CrateError that the engine would raise for that row."""
     match expression:
         case Literal():
             return expression.value
@@ -112,7 +112,7 @@ def _call(expression: Call, row: Row, context: StatementContext) -> Any:
 
 
 def _logic(expression: Call, row: Row, context: StatementContext, *, stops_at: bool) -> bool | None:
-    """AND (stops at false) and OR (stops at true): the rest is not evaluated."""
+    """Evaluate AND (``stops_at=False``) or OR (``stops_at=True``) in three-valued logic, with short-circuiting."""
     answer: bool | None = not stops_at
     for argument in expression.arguments:
         value = value_of(argument, row, context)
@@ -131,7 +131,7 @@ def _in_list(expression: InList, row: Row, context: StatementContext) -> bool | 
 
 @functools.lru_cache(maxsize=_ROW_FUNCTIONS_CACHED)
 def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-    """The Python function of a call, chosen by its types, with the check of its result's size."""
+    """Return the Python implementation of a function for these types, wrapped in a check of the result's size."""
     declaration: Declaration = declaration_of(name)
     compute = declaration.row if declaration.row_of is None else declaration.row_of(arguments, result)
     assert compute is not None, name
@@ -139,7 +139,7 @@ def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -
 
 
 def subexpressions(expression: Expression) -> Iterator[Expression]:
-    """The expression and everything in it."""
+    """Yield the expression and all of its descendants, in pre-order."""
     waiting = [expression]
     while waiting:
         part = waiting.pop()
@@ -151,7 +151,7 @@ def subexpressions(expression: Expression) -> Iterator[Expression]:
 
 
 def children(expression: Expression) -> tuple[Expression, ...]:
-    """What the expression is made of, one level down."""
+    """Return the direct subexpressions of an expression."""
     match expression:
         case Literal() | Column() | OuterColumn() | Parameter() | SubqueryValue():
             return ()
@@ -176,12 +176,16 @@ def children(expression: Expression) -> tuple[Expression, ...]:
 
 
 def has_columns(expression: Expression) -> bool:
-    """Whether the value depends on a row."""
+    """Return True if the expression contains a column, an aggregate or a window function, and so depends on rows."""
     return any(isinstance(part, Column | OuterColumn | Aggregate | Window) for part in subexpressions(expression))
 
 
 def is_foldable(expression: Expression) -> bool:
-    """Whether the value is the same in every statement and quickly had; ``now()`` and parameters are not of this kind."""
+    """Return True if the expression may be constant-folded, given values for its columns.
+
+    It must have no parameters, no subquery values, and no function that is costly or non-deterministic, such as
+    ``now()``.
+    """
     for part in subexpressions(expression):
         if isinstance(part, Parameter | SubqueryValue):
             return False
@@ -192,17 +196,17 @@ def is_foldable(expression: Expression) -> bool:
     return True
 
 
-#: Functions that are called for what they do.
+#: Functions that have side effects.
 _WITH_EFFECT: Final = frozenset({"pg_sleep", "set_config"})
 
 
 def has_effect(expression: Expression) -> bool:
-    """Whether asking for the value does something else, too."""
+    """Return True if evaluating the expression has a side effect."""
     return any(isinstance(part, Call) and part.function in _WITH_EFFECT for part in subexpressions(expression))
 
 
 def is_volatile(expression: Expression) -> bool:
-    """Whether the value differs from row to row although no column does: random(), new ids."""
+    """Return True if the expression can give a different value each time within a statement, as random() does."""
     for part in subexpressions(expression):
         if isinstance(part, Call):
             declaration = declaration_of(part.function)

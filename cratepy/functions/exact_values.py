@@ -1,10 +1,10 @@
 """Enforces the rule that a type which cratepy guessed never changes a value.
 
-Every way in asks :func:`keep_value` before it stores a value under a guessed type. Types that a user declared use the
-casts of :mod:`cratepy.functions.casts` instead. Decision 0037.
+Every ingestion path calls :func:`keep_value` before it stores a value under a guessed type. Types that a user declared
+use the casts of :mod:`cratepy.functions.casts` instead. Decision 0037.
 
-A *raw value* is what JSON has (None, bool, int, float, str, list, dict) or a ``Decimal``. Its Python type says what it
-is: ``"5"`` is a string and no number. Formats in which everything is text go through :func:`read_text` first.
+A *raw value* is a decoded JSON value (None, bool, int, float, str, list, dict) or a ``Decimal``. Its Python type is
+significant: ``"5"`` is a string, not a number. Formats in which everything is text go through :func:`read_text` first.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from cratepy.model.types import BIGINT, NUMERIC, TEXT, DataType, innermost
 
 #: Double precision holds every integer up to this magnitude.
 EXACT_INTEGER_MAX: Final = 2**53
-#: So many significant digits identify any double. A longer number was not printed from one.
+#: This many significant digits identify any double. A longer number was not printed from one.
 _DOUBLE_DIGITS_MAX: Final = 17
 _DEGREES_MAX: Final = 180
 #: NumPy's ``savetxt`` prints doubles with more digits than they have.
@@ -62,9 +62,9 @@ class NeedsDouble(ValueChanged):
 
 
 def keep_value(value: Any, data_type: DataType) -> Any:
-    """Return a raw value as the equal SQL value of the type. Raise ValueChanged, or NeedsDouble, if there is none.
+    """Convert a raw value to the type without changing it. Raise ValueChanged, or NeedsDouble, if that is impossible.
 
-    Objects are taken apart by the caller, which knows which of their keys are guessed.
+    The caller handles objects key by key, because it knows which of their types are guessed.
     """
     if value is None:
         return None
@@ -96,9 +96,9 @@ def keep_value(value: Any, data_type: DataType) -> Any:
 
 
 def read_text(text: str, data_type: DataType) -> Any:
-    """Return the raw value that a cell of a text format stands for in a column of the type.
+    """Parse a cell of a text format into the raw value that it stands for in a column of the type.
 
-    A text that is no plain number or boolean stays a string, which :func:`keep_value` refuses for such a column.
+    A cell that is not a plain number or boolean stays a string, which :func:`keep_value` rejects for such a column.
     """
     if data_type.is_numeric:
         match = _NUMBER.fullmatch(text.strip())
@@ -124,9 +124,9 @@ def _read_elements(item: Any, element: DataType) -> Any:
 
 
 def read_string(text: str, data_type: DataType) -> Any:
-    """Return the raw value of a string that a statement gives a whole column. In SQL any value may be quoted.
+    """Return the raw value of a SQL string literal that is assigned to a column. In SQL any value may be quoted.
 
-    The string stands for a number or a boolean only if that is written in exactly this way: ``'21'``, not ``'1.10'``.
+    The string counts as a number or a boolean only if it is that value's exact spelling: ``'21'``, but not ``'1.10'``.
     """
     value = read_text(text, data_type)
     if type(value) is list or (type(value) is Decimal and data_type.kind == "numeric"):
@@ -143,14 +143,14 @@ def raw_value(value: Any, data_type: DataType) -> Any:
 
 
 def has_large_integer(value: Any) -> bool:
-    """Tell whether a value is, or an array holds, an integer beyond the range in which doubles hold all integers."""
+    """Return True if the value is, or is an array that holds, an integer beyond the exact range of a double."""
     if type(value) is list:
         return any(map(has_large_integer, value))
     return type(value) is int and abs(value) > EXACT_INTEGER_MAX
 
 
 def holds_large_integers(array: pa.Array) -> bool:
-    """Tell the same as :func:`has_large_integer` of a whole column."""
+    """Return True if an Arrow array holds an integer beyond the exact range of a double."""
     while pa.types.is_list(array.type):
         array = array.flatten()
     if array.type != pa.int64() or array.null_count == len(array):
@@ -163,7 +163,7 @@ def holds_large_integers(array: pa.Array) -> bool:
 
 
 def refusal(column: str, keys: tuple[str, ...], value: Any, data_type: DataType, reason: str) -> ConversionError:
-    """Return the error of a row whose value a guessed type would change."""
+    """Build the error for a value that a guessed type would change."""
     what = f"object element `{keys[-1]}` with value" if keys else "value"
     return ConversionError(
         f"Cannot cast {what} `{plain_text(value)}` to type `{data_type.name}`: "
@@ -172,6 +172,7 @@ def refusal(column: str, keys: tuple[str, ...], value: Any, data_type: DataType,
 
 
 def _require(value: Any, *types: type) -> None:
+    """Raise ValueChanged unless the value has one of these Python types."""
     if type(value) not in types:
         raise ValueChanged(f"the value is {_NAMES.get(type(value), 'of another type')}")
 
@@ -206,9 +207,9 @@ def _keep_float(value: Any, *, is_single: bool) -> float:
 
 
 def _is_printed(value: Decimal, number: float) -> bool:
-    """Tell whether the decimal is the double as a program prints it: in the shortest form, or with all 17 digits.
+    """Return True if the decimal is how a program would print the double: in its shortest form, or with 17 digits.
 
-    GDAL, which writes most GeoJSON, prints degrees with 15 decimal places.
+    Degrees with 15 decimal places also count, because GDAL, which writes most GeoJSON, prints them so.
     """
     if not value.is_finite() or (abs(number) <= _DEGREES_MAX and value == Decimal(f"{number:.15f}")):
         return True
@@ -226,7 +227,10 @@ def _keep_numeric(value: Any, data_type: DataType) -> str:
 
 
 def _keep_time(value: Any, data_type: DataType) -> int:
-    """An integer is a number of milliseconds, which is also how times are returned over HTTP."""
+    """Convert a string or epoch milliseconds to a date or timestamp. Raise ValueChanged if information would be lost.
+
+    Integers are milliseconds because that is how the HTTP API returns times.
+    """
     _require(value, int, str)
     if type(value) is str:
         if value.lstrip("+-").isdigit():

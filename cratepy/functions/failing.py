@@ -1,8 +1,9 @@
-"""Which expressions can raise an error for the values of a row.
+"""Decides which expressions can raise an error for the values of a row.
 
-An expression that can is computed only for the rows that need it: not where an AND, OR, CASE or a filter before it has
-decided already. What never raises may be computed for any row, which is quicker and lets filters move. Unknown functions
-are taken to raise. ``tests/functions/test_failing.py`` calls everything listed here with edge values.
+Such an expression must be evaluated only for the rows that need it, not those that an earlier AND, OR, CASE or filter
+has already decided. An expression that never raises may be evaluated for any row, which is faster and lets filters
+move. Unknown functions are assumed to raise. ``tests/functions/test_failing.py`` calls everything listed here with edge
+values.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from cratepy.model.expressions import (
 from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
-#: Functions that have a value for all arguments of all their types.
+#: Functions that never raise, whatever the types and values of their arguments.
 TOTAL_FUNCTIONS: Final = frozenset(
     {
         *(f"{prefix}{symbol}" for prefix in ("op_", "op_any_", "op_all_") for symbol in _COMPARISONS),
@@ -42,11 +43,11 @@ TOTAL_FUNCTIONS: Final = frozenset(
         *("op_&", "op_|", "op_#", "subscript"),
     }
 )
-#: Functions that have one for all floats.
+#: Functions that never raise if all arguments are floats.
 _TOTAL_OF_FLOATS: Final = frozenset({"op_+", "op_-", "op_*", "op_/", "op_%", "mod", "op_negate", "op_^", "abs"})
 _FLOATS: Final = frozenset({"real", "double precision"})
 _INTEGER_RANK: Final = {"byte": 0, "smallint": 1, "integer": 2, "bigint": 3}
-#: Kinds whose every value is a text.
+#: The type kinds whose cast to text never fails.
 _SHOWN: Final = frozenset(
     {*_INTEGER_RANK, *_FLOATS, "boolean", "numeric", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "date"}
 ) | {
@@ -57,8 +58,11 @@ _TRUNCATIONS: Final = frozenset({"second", "minute", "hour", "day", "week", "mon
 
 
 def may_fail(expression: Expression, is_bad_constant: Callable[[Expression], bool] = lambda _: False) -> bool:
-    """Whether the expression can raise for some row. Constants are judged by ``is_bad_constant``: most are computed
-    once, before the rows."""
+    """Return True if the expression can raise an error for some row.
+
+    ``is_bad_constant`` says whether a constant subexpression raises. Most constants are evaluated once, before the
+    rows.
+    """
     depends_on_row, can_raise = _judge(expression, is_bad_constant)
     return can_raise if depends_on_row else not isinstance(expression, Literal) and is_bad_constant(expression)
 
@@ -82,7 +86,7 @@ def _judge(expression: Expression, is_bad_constant: Callable[[Expression], bool]
 
 
 def _is_partial(expression: Expression) -> bool:
-    """Whether the node itself can raise, whatever its arguments do."""
+    """Return True if this node itself can raise, not counting errors in its arguments."""
     match expression:
         case Cast():
             return not expression.is_try and not _is_total_cast(expression.argument.type, expression.type)
@@ -94,6 +98,7 @@ def _is_partial(expression: Expression) -> bool:
 
 
 def _is_total_cast(source: DataType, target: DataType) -> bool:
+    """Return True if the cast succeeds for every value of ``source``."""
     if source == target or source.kind == "undefined":
         return True
     if target.kind == "text":
@@ -109,6 +114,7 @@ def _is_total_cast(source: DataType, target: DataType) -> bool:
 
 
 def _is_total_call(call: Call) -> bool:
+    """Return True if the call succeeds for all values of its non-literal arguments."""
     name, arguments = call.function, call.arguments
     if name in TOTAL_FUNCTIONS or name == BIND:
         return True
@@ -116,10 +122,10 @@ def _is_total_call(call: Call) -> bool:
         return True
     last = arguments[-1] if arguments else None
     if name in ("op_/", "op_%", "mod") and call.type.is_integer:
-        # Only zero cannot divide, and minus one the smallest number.
+        # Only two divisors can fail: zero, and -1 for the smallest integer.
         return isinstance(last, Literal) and last.value not in (0, -1)
     if name == "substring":
-        # Lengths may not be negative, patterns not be malformed.
+        # A negative length or a malformed pattern raises.
         if last is None or not last.type.is_integer:
             return False
         return len(arguments) == 2 or (isinstance(last, Literal) and isinstance(last.value, int) and last.value >= 0)

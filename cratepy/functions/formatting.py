@@ -1,7 +1,7 @@
-"""Timestamps and intervals as text by a pattern: date_format (MySQL's specifiers) and to_char (PostgreSQL's templates).
+"""Formats timestamps and intervals by a pattern: date_format (MySQL's specifiers) and to_char (PostgreSQL's templates).
 
-Source: CrateDB's TimestampFormatter and DateTimeFormatter as their answers show; to_char knows no FM and TM modifiers
-and prints no zone, as there.
+The output follows the observed behaviour of CrateDB's TimestampFormatter and DateTimeFormatter. As there, to_char has
+no FM and TM modifiers and prints no time zone.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _JULIAN_EPOCH: Final = 2_440_588
 
 
 class Moment:
-    """The parts of a timestamp that patterns ask for."""
+    """The calendar and clock fields of a timestamp."""
 
     __slots__ = ("day", "day_of_year", "days", "hour", "minute", "month", "ms", "second", "weekday", "year")
 
@@ -61,16 +61,20 @@ class Moment:
 
 
 def ordinal(number: int) -> str:
+    """Return the English ordinal suffix of a number: st, nd, rd or th."""
     return "th" if number % 100 in (11, 12, 13) else {1: "st", 2: "nd", 3: "rd"}.get(number % 10, "th")
 
 
 def _week_of_year(m: Moment, first_weekday: int) -> int:
-    """Weeks start on ``first_weekday`` (0 Monday, 6 Sunday); days before the first one are week 0."""
+    """Return the week of the year for weeks that start on ``first_weekday`` (0 is Monday, 6 is Sunday).
+
+    Days before the first such weekday are in week 0.
+    """
     return (m.day_of_year + 6 - (m.weekday - first_weekday) % 7) // 7
 
 
 def _sunday_week(m: Moment) -> tuple[int, int]:
-    """Year and week (1 to 53) of weeks that start on Sunday."""
+    """Return the year and the week (1 to 53) for weeks that start on Sunday."""
     week = _week_of_year(m, 6)
     if week:
         return m.year, week
@@ -114,7 +118,7 @@ _MYSQL: Final[dict[str, Callable[[Moment], str]]] = {
 
 
 def _monday_week(m: Moment) -> int:
-    """ISO weeks of the year; days of the last week of the year before are week 0."""
+    """Return the ISO week, or 0 for a day that belongs to the last week of the previous year."""
     year, week = iso_week(m.days)
     return week if year == m.year else 0 if year < m.year else week
 
@@ -128,6 +132,7 @@ def date_format(pattern: str, timestamp: int) -> str:
 
 
 def _date_format(*arguments: Any) -> str:
+    """Implement SQL's ``date_format([pattern, [zone,]] timestamp)`` for one row."""
     timestamp = arguments[-1]
     pattern = arguments[0] if len(arguments) > 1 else _DEFAULT_FORMAT
     if len(arguments) == 3:
@@ -136,7 +141,7 @@ def _date_format(*arguments: Any) -> str:
 
 
 def _fraction(digits: int) -> Callable[[Moment], str]:
-    """Writes the first digits of a second's fraction."""
+    """Return a formatter for the first ``digits`` digits of the fraction of a second."""
     return lambda m: str(m.ms * 1000 // 10 ** (6 - digits))
 
 
@@ -238,7 +243,7 @@ def _to_char_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable
     return lambda value, pattern: to_char(intervals.add_to_timestamp(year_one, value), pattern)
 
 
-#: The parts of patterns that show something else than the day.
+#: The pattern elements that depend on the time of day, with the field that each shows.
 _CLOCK: Final = {
     word: digits
     for words, digits in (
@@ -253,12 +258,14 @@ _CLOCK: Final = {
 
 
 def _date_formats(values: Any, pattern: str = _DEFAULT_FORMAT, zone: str | None = None) -> Any:
+    """Apply date_format to a NumPy array of timestamps."""
     if zone is not None:
         values = shifted(values, partial(to_local, zone=time_zone(zone, "invalid time zone value '{}'")))
     return formatted(values, pattern, _SPECIFIER, lambda part: _CLOCK.get(part[0], DAY), date_format)
 
 
 def _to_chars(values: Any, pattern: str) -> Any:
+    """Apply to_char to a NumPy array of timestamps."""
     return formatted(
         values, pattern, _TEMPLATE, lambda part: _CLOCK.get(part[2], DAY), lambda part, at: to_char(at, part)
     )

@@ -35,7 +35,7 @@ FLOAT_AGGREGATES: Final = frozenset(
     {"sum", "avg", "geometric_mean", "variance", "var_samp", "stddev_pop", "stddev_samp"}
     | {"corr", "covar_pop", "covar_samp"}
 )
-#: Frames of up to so many rows are summed from left to right, which gives the same last digit as PostgreSQL.
+#: Frames of up to this many rows are summed from left to right, which gives the same last digit as PostgreSQL.
 _SEQUENTIAL_ROWS_MAX: Final = 16
 #: Frames that are computed together, unless the frames are wider than that.
 _CHUNK_FRAMES: Final = 32_768
@@ -91,7 +91,10 @@ def _aggregate_chunk(
 def _fold(
     table: States, merge: Merge, neutral: float, starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> States:
-    """Return the state of each frame. ``table`` has those of single rows, and ``neutral`` fills an empty one."""
+    """Return the partial aggregate of each frame.
+
+    ``table`` holds those of single rows, and ``neutral`` fills empty frames.
+    """
     states = np.full((len(table), len(starts)), neutral, table.dtype)
     sizes = ends - starts
     for bit in range(int(sizes.max(initial=0)).bit_length()):
@@ -107,6 +110,7 @@ def _fold(
 
 
 def _sum(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]) -> np.ndarray:
+    """Return the sum of ``terms`` over each frame. Narrow frames are summed from left to right."""
     check()
     is_wide = ends - starts > _SEQUENTIAL_ROWS_MAX
     sums = np.empty(len(starts))
@@ -127,6 +131,7 @@ def _initial_moments(values: np.ndarray, is_present: np.ndarray) -> States:
 
 
 def _merge_moments(left: States, right: States) -> States:
+    """Merge two sets of counts, means and sums of squared deviations with Chan's formula."""
     means = slice(1, 2 if len(left) == 3 else 3)
     merged: States = left + right
     right_share = right[0] / np.maximum(merged[0], 1)

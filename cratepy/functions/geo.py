@@ -1,9 +1,7 @@
-"""Functions of points, shapes and vectors: latitude, longitude, distance, geohash, within, intersects, area,
-vector_similarity.
+"""Implements latitude, longitude, distance, geohash, within, intersects, area and vector_similarity.
 
-A point is ``[longitude, latitude]``, a shape GeoJSON.
-
-Source: CrateDB's geo functions; distance is the haversine formula on a sphere of the mean earth radius.
+A point is ``[longitude, latitude]`` and a shape is GeoJSON. The functions follow CrateDB's. ``distance`` uses the
+haversine formula on a sphere with the earth's mean radius.
 """
 
 from __future__ import annotations
@@ -30,6 +28,7 @@ _GEOHASH_LENGTH: Final = 12
 
 
 def _distance(left: list[float], right: list[float]) -> float:
+    """Return the great-circle distance between two points in metres."""
     (longitude1, latitude1), (longitude2, latitude2) = left, right
     phi1, phi2 = math.radians(latitude1), math.radians(latitude2)
     half_chord = (
@@ -55,12 +54,15 @@ def _geohash(point: list[float]) -> str:
 
 
 def _prepared() -> Callable[[Any], shape_relations.Planar]:
-    """A shape or point made ready for comparing; the last one is kept, which is the same for all rows if it is a constant."""
+    """Return a function that converts a shape or point to planar form and caches its last result.
+
+    A constant argument is therefore converted only once.
+    """
     last: tuple[Any, shape_relations.Planar] | None = None
 
     def prepare(value: Any) -> shape_relations.Planar:
         nonlocal last
-        known = last  # one read: kernels of several threads share this function
+        known = last  # read once, because several threads share this function
         if known is not None and known[0] == value:
             return known[1]
         shape = {"type": "Point", "coordinates": value} if isinstance(value, list) else value
@@ -85,7 +87,7 @@ def _intersects_row(_arguments: tuple[DataType, ...], _result: DataType) -> Call
 
 
 def _vector_similarity(left: list[float], right: list[float]) -> float:
-    """1 / (1 + squared distance), as Lucene scores vectors."""
+    """Return 1 / (1 + squared Euclidean distance), which is how Lucene scores vectors."""
     if len(left) != len(right):
         raise SQLParseError("Vectors must have same length")
     return float32(1 / (1 + math.fsum((a - b) ** 2 for a, b in zip(left, right, strict=True))))

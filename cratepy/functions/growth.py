@@ -21,7 +21,7 @@ from cratepy.model.types import DataType, innermost
 
 #: An element of an array in Arrow: a number or the view of a text.
 _ELEMENT_BYTES: Final = 16
-#: A small Python object with its place in a list or a dictionary.
+#: A small Python object, including its slot in a list or a dictionary.
 _OBJECT_BYTES: Final = 80
 #: A value of a decoded JSON document, in the copies that a function makes of it.
 _JSON_VALUE_BYTES: Final = 400
@@ -60,7 +60,7 @@ def value_bytes(value: Any) -> int:
     except RecursionError:
         raise StatementTooComplex("A value is nested too deeply") from None
     except UnicodeEncodeError:
-        return 0  # Whoever uses the value reports that it is no valid text.
+        return 0  # The code that uses the value reports the invalid string.
     return len(text) + _ELEMENT_BYTES * (text.count(b",") + text.count(b"["))
 
 
@@ -113,6 +113,7 @@ def check_text_length(name: str, characters: int) -> None:
 
 
 def _count_leaves(value: Any) -> int:
+    """Count the non-NULL scalars in a possibly nested list."""
     return sum(map(_count_leaves, value)) if isinstance(value, list) else int(value is not None)
 
 
@@ -131,12 +132,16 @@ def _predict_replace(text: str, old: str, new: str) -> int:
 
 
 def _predict_padding(text: str, length: int, fill: str = " ") -> int:
-    """The function itself refuses a length that is too large."""
+    """Predict the bytes of the result of lpad or rpad.
+
+    The length is capped, because those functions reject larger ones.
+    """
     is_ascii = text.isascii() and fill.isascii()
     return min(length, limits.PADDED_CHARS_MAX) * (1 if is_ascii else _WIDE_CHARACTER_BYTES)
 
 
 def _predict_filled_up(given: Any, length: int) -> int:
+    """Predict the bytes of a string, or an array of strings, after padding each to ``length``."""
     return value_bytes(given) + _count_leaves(given) * length
 
 
@@ -161,7 +166,10 @@ def _predict_string_to_array(text: str | None, delimiter: str | None, _null: str
 
 
 def _predict_format(template: str | None, *values: Any) -> int:
-    """A specifier with an index or with ``<`` may show the largest value once more."""
+    """Predict the bytes of the result of ``format``.
+
+    Each specifier with an index or ``<`` may repeat the largest value.
+    """
     if template is None:
         return 0
     sizes = [value_bytes(value) + _SCALAR_TEXT_BYTES for value in values]
@@ -175,13 +183,15 @@ def _predict_format(template: str | None, *values: Any) -> int:
 
 
 def _predict_array_set(array: list[Any] | None, index: Any, value: Any) -> int:
-    """The function itself refuses an index that is too large."""
+    """Predict the bytes of the result of array_set. The index is capped, because array_set rejects larger ones."""
     last = max(filter(None, index), default=0) if isinstance(index, list) else index or 0
     return value_bytes(array) + value_bytes(value) + _ELEMENT_BYTES * min(last, limits.ARRAY_SET_INDEX_MAX)
 
 
 def _predict_pretty_json(text: str) -> int:
-    """Each value gets a line of its own, indented by four spaces for each level."""
+    """Predict the bytes of the result of jsonb_pretty, which puts each value on a line indented by four spaces per
+    level.
+    """
     lines = sum(map(text.count, ",[]{}"))
     if lines * limits.JSONB_DEPTH_MAX < limits.LARGE_VALUE_BYTES * 16:
         return value_bytes(text) + 4 * lines * min(lines, limits.JSONB_DEPTH_MAX)
@@ -210,15 +220,21 @@ PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
 
 
 def _objects_of(place: int, bytes_each: int = _OBJECT_BYTES) -> Callable[..., int]:
-    """Predict the work of a function that makes Python objects of the characters or elements of one argument."""
+    """Return a predictor of the temporary bytes of a function that makes a Python object per character or element of
+    the argument at ``place``.
+    """
     return lambda *values: bytes_each * len(values[place] or ())
 
 
 def _objects_of_all(*values: Any) -> int:
+    """Predict the temporary bytes of a function that makes Python objects for the elements of all its
+    array arguments.
+    """
     return sum(3 * (_OBJECT_BYTES * len(v) + value_bytes(v)) for v in values if isinstance(v, list))
 
 
 def _predict_parts(text: str | None, delimiter: str | None, _null: str | None = None) -> int:
+    """Predict the temporary bytes of the Python strings that string_to_array makes."""
     return (_predict_string_to_array(text, delimiter) - value_bytes(text)) // _ELEMENT_BYTES * _OBJECT_BYTES
 
 
@@ -234,7 +250,7 @@ WORK: Final[Mapping[str, Callable[..., int]]] = {
     "string_to_array": _predict_parts,
 }
 
-#: Functions that return one of their arguments or a part of one.
+#: Functions that return one of their arguments, a piece of one, or something as small.
 SELECTING: Final = frozenset(
     {
         *("coalesce", "nullif", "greatest", "least", "if", "case", "subscript", "_with_blanks"),
@@ -243,5 +259,5 @@ SELECTING: Final = frozenset(
     }
 )
 
-#: Functions that the engine computes itself and that copy their text arguments. Its others return views or numbers.
+#: Engine built-ins that copy their string arguments. The other built-ins return views or numbers.
 COPYING_IN_ENGINE: Final = frozenset({"op_||", "concat", "lower", "upper", "reverse", "translate", "split_part"})

@@ -1,7 +1,8 @@
-"""Intervals and calendar arithmetic on SQL values: ``[months, days, milliseconds]`` and milliseconds since 1970.
+"""Implements interval and calendar arithmetic on SQL values.
 
-Source: CrateDB's interval arithmetic (Joda periods; hours carry into days, days never into months) and PostgreSQL's
-rule that the end of a month stays inside its month.
+An interval is ``[months, days, milliseconds]`` and a timestamp is milliseconds since 1970. The arithmetic follows
+CrateDB's Joda periods (hours carry into days, days never into months) and PostgreSQL's rule that adding months clamps
+the day to the end of the month.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ _DAYS_BEFORE_EPOCH: Final = 719_468
 
 
 def normalized(months: int, days: int, milliseconds: int) -> Interval:
-    """Whole days of milliseconds are days. Raises RowOverflow for more than 32 bits of months or days."""
+    """Build an interval, carrying whole days out of the milliseconds.
+
+    Raise RowOverflow if months or days exceed 32 bits.
+    """
     sign = -1 if milliseconds < 0 else 1
     carried, rest = divmod(abs(milliseconds), DAY_MS)
     days += sign * carried
@@ -43,12 +47,12 @@ def multiply(value: Interval, factor: int) -> Interval:
 
 
 def between(left: int, right: int) -> Interval:
-    """``left - right`` of two timestamps: days and time."""
+    """Return the difference ``left - right`` of two timestamps as an interval of days and milliseconds."""
     return normalized(0, 0, left - right)
 
 
 def days_from_civil(year: int, month: int, day: int) -> int:
-    """Days since 1970-01-01 in the proleptic Gregorian calendar, for every year (Hinnant's algorithm)."""
+    """Return the days since 1970-01-01 of a proleptic Gregorian date in any year (Hinnant's algorithm)."""
     year -= month <= 2
     era = year // 400
     year_of_era = year - era * 400
@@ -58,7 +62,10 @@ def days_from_civil(year: int, month: int, day: int) -> int:
 
 
 def civil_from_days(days: int) -> tuple[int, int, int]:
-    """Year, month and day; the inverse of :func:`days_from_civil`."""
+    """Return (year, month, day) for a count of days since 1970-01-01.
+
+    This is the inverse of :func:`days_from_civil`.
+    """
     days += _DAYS_BEFORE_EPOCH
     era, day_of_era = divmod(days, 146_097)
     year_of_era = (day_of_era - day_of_era // 1460 + day_of_era // 36_524 - day_of_era // 146_096) // 365
@@ -69,11 +76,15 @@ def civil_from_days(days: int) -> tuple[int, int, int]:
 
 
 def days_of_month(year: int, month: int) -> int:
+    """Return the number of days in a month."""
     return 29 if month == 2 and calendar.isleap(year) else (31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)[month - 1]
 
 
 def add_to_timestamp(timestamp: int, interval: Interval) -> int:
-    """Months first (the day clamped to the month), then days and time. Raises RowOverflow."""
+    """Add an interval to a timestamp: months first, clamping the day to the month, then days and time.
+
+    Raises RowOverflow if the result exceeds 64 bits.
+    """
     months, days, milliseconds = interval
     if months:
         day_number, time = divmod(timestamp, DAY_MS)
@@ -87,7 +98,7 @@ def add_to_timestamp(timestamp: int, interval: Interval) -> int:
 
 
 def age(left: int, right: int) -> Interval:
-    """``age(left, right)``: years, months, days and time from right to left, as Joda's period between two dates."""
+    """Return the interval from ``right`` to ``left`` in months, days and time, like Joda's period between two dates."""
     if left < right:
         return negate(age(right, left))
     left_day, left_time = divmod(left, DAY_MS)

@@ -1,8 +1,8 @@
-"""``format(template, …)``: Java's Formatter, as much of it as SQL needs.
+"""Implements ``format(template, …)`` with the subset of java.util.Formatter that SQL needs.
 
-In: a template with ``%[index$][flags][width][.precision]conversion``, values and their types. Out: the text. Widths are
-bounded (CrateDB tries to build a text of a billion characters). Source: java.util.Formatter. Not yet: date conversions
-other than ``%tY %tm %td %tH %tM %tS``, hash codes (``%h``) of anything but text.
+A specifier is ``%[index$][flags][width][.precision]conversion``. Widths are limited, whereas CrateDB tries to build a
+string of a billion characters. Not supported: date conversions other than ``%tY %tm %td %tH %tM %tS``, and Java's hash
+codes (``%h``) of anything but strings.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ _DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}",
 
 
 def java_format(template: str, values: Sequence[Any], types: Sequence[DataType]) -> str:
-    """Raises SQLParseError for a specifier without a value or with one of another type."""
+    """Format the values by a Java format string.
+
+    Raises SQLParseError if a specifier has no value or does not match the value's type.
+    """
     state = {"next": 0, "last": 0}
 
     def replaced(match: re.Match[str]) -> str:
@@ -51,6 +54,7 @@ def _refuse_stray_percent(template: str) -> None:
 
 
 def _position(state: dict[str, int], index: str | None, flags: str) -> int:
+    """Return the index of the argument that a specifier refers to, and update the running indexes in ``state``."""
     if "<" in flags:
         return state["last"]
     if index is not None:
@@ -77,6 +81,7 @@ def _padded(text: str, flags: str, width: str | None) -> str:
 
 
 def _one(value: Any, data_type: DataType, conversion: str, flags: str, precision: str | None) -> str:
+    """Format one value for one conversion, without padding."""
     lowered = conversion.lower()
     if value is None:
         text = "false" if lowered == "b" else "null"
@@ -97,6 +102,7 @@ def _one(value: Any, data_type: DataType, conversion: str, flags: str, precision
 
 
 def _general(value: Any, data_type: DataType, conversion: str) -> str:
+    """Format a value for the conversions ``%s``, ``%b`` and ``%h``."""
     if conversion == "b":
         return str(value).lower() if isinstance(value, bool) else "true"
     if conversion == "h":
@@ -114,6 +120,7 @@ def _character(code: int) -> str:
 
 
 def _mismatch(conversion: str, data_type: DataType) -> str:
+    """Raise SQLParseError because a conversion does not apply to the type."""
     raise SQLParseError(f"{conversion} != {data_type.name}")
 
 
@@ -128,6 +135,7 @@ def _whole(value: Any, data_type: DataType, conversion: str, flags: str) -> str:
 
 
 def _signed(text: str, is_negative: bool, flags: str) -> str:
+    """Add the sign, parentheses or leading space that the flags ask for to a formatted magnitude."""
     if is_negative:
         return f"({text})" if "(" in flags else f"-{text}"
     return f"+{text}" if "+" in flags else f" {text}" if " " in flags else text

@@ -1,4 +1,4 @@
-"""What PostgreSQL's JSON functions do to decoded documents (its manual, section 9.16). JSON's null is None here."""
+"""Implements PostgreSQL's JSON operations (its manual, section 9.16) on decoded documents. JSON's null is None here."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cratepy.functions.constructed import composite_parts
 from cratepy.model.canonical_texts import document_text, json_document, jsonb_text
 from cratepy.model.types import JSON_TEXT_KINDS, DataType
 
-#: What a key or an index finds where there is nothing: SQL's NULL.
+#: The result of looking up a key or index that does not exist. It becomes SQL's NULL.
 MISSING: Final = object()
 
 _INDEX: Final = re.compile(r"\s*[+-]?[0-9]{1,10}")
@@ -21,7 +21,7 @@ _TYPE_NAMES: Final = {dict: "object", list: "array", str: "string", bool: "boole
 
 
 def document_of(value: Any, data_type: DataType) -> Any:
-    """Any SQL value as a document. Raises ConversionError."""
+    """Convert any SQL value to a decoded JSON document. Raise ConversionError for invalid JSON text."""
     kind = data_type.kind
     if value is None:
         return None
@@ -48,7 +48,9 @@ def document_of(value: Any, data_type: DataType) -> Any:
 
 
 def sql_value(document: Any, result: DataType, *, is_jsonb: bool) -> Any:
-    """A document as ``json``, ``jsonb`` or, as ``->>`` gives it, ``text``."""
+    """Convert a decoded document to a SQL value of type ``result``: ``json``, ``jsonb``, or ``text`` as ``->>`` returns
+    it.
+    """
     if document is MISSING:
         return None
     if result.kind not in JSON_TEXT_KINDS and (result.kind != "text" or document is None or isinstance(document, str)):
@@ -57,18 +59,19 @@ def sql_value(document: Any, result: DataType, *, is_jsonb: bool) -> Any:
 
 
 def type_of(document: Any) -> str:
+    """Return the JSON type name of a document, as json_typeof does."""
     return _TYPE_NAMES.get(type(document), "number")
 
 
 def expect(wanted: str, document: Any) -> Any:
-    """The document, if it is of that type. Raises BadRequest."""
+    """Return the document, or raise BadRequest if its JSON type is not ``wanted``."""
     if type_of(document) != wanted:
         raise BadRequest(f"Expected a JSON {wanted}, but got a value of type {type_of(document)}")
     return document
 
 
 def child(document: Any, step: str | int | None) -> Any:
-    """The value of a key, or the element at an index; negative ones count from the end."""
+    """Return the value of a key or the element at an index, or MISSING. A negative index counts from the end."""
     if isinstance(document, dict):
         return document.get(step, MISSING)
     if isinstance(document, list) and isinstance(step, int) and -len(document) <= step < len(document):
@@ -77,17 +80,21 @@ def child(document: Any, step: str | int | None) -> Any:
 
 
 def _step(document: Any, text: str | None) -> Any:
+    """Return a path element as an integer index if the document is an array and the text is a number,
+    else unchanged.
+    """
     return int(text) if isinstance(document, list) and text is not None and _INDEX.fullmatch(text) else text
 
 
 def descendant(document: Any, path: Sequence[str | None]) -> Any:
+    """Return the value at a path of keys and indexes, or MISSING."""
     for text in path:
         document = child(document, _step(document, text))
     return document
 
 
 def contains(whole: Any, part: Any) -> bool:
-    """``@>``. Only at the top does an array contain a bare scalar."""
+    """Return True if ``whole`` contains ``part``, as ``@>`` does. Only a top-level array can contain a bare scalar."""
     is_bare = isinstance(whole, list) and not isinstance(part, dict | list)
     return _contains(whole, [part] if is_bare else part)
 
@@ -109,7 +116,7 @@ def _contains(whole: Any, part: Any) -> bool:
 
 
 def order_of(document: Any) -> tuple[Any, ...]:
-    """What sorts as ``jsonb`` does: by type, then by length, then by the parts."""
+    """Return a sort key for ``jsonb`` order: by type, then by length, then by contents."""
     rank = ("null", "string", "number", "boolean", "array", "object").index(type_of(document))
     if isinstance(document, dict):
         return rank, len(document), [(key, order_of(value)) for key, value in document.items()]
@@ -117,17 +124,21 @@ def order_of(document: Any) -> tuple[Any, ...]:
 
 
 def has_key(document: Any, key: str) -> bool:
+    """Implement ``?``: return True if the key is an object key, an array element or the document itself."""
     return key in document if isinstance(document, dict | list) else bool(document == key)
 
 
 def concatenated(left: Any, right: Any) -> Any:
+    """Implement ``||``: merge two objects, or else concatenate both sides as arrays."""
     if isinstance(left, dict) and isinstance(right, dict):
         return left | right
     return [item for side in (left, right) for item in (side if isinstance(side, list) else [side])]
 
 
 def without(document: Any, what: str | int | list[str | None]) -> Any:
-    """``-``: without these keys or strings, or without the element at an index."""
+    """Implement ``-``: return the document without these keys or string elements, or without the
+    element at an index.
+    """
     if isinstance(what, int):
         return without_path(expect("array", document), [str(what)])
     keys = {what} if isinstance(what, str) else set(what)
@@ -137,7 +148,10 @@ def without(document: Any, what: str | int | list[str | None]) -> Any:
 
 
 def _place(document: Any, path: Sequence[str | None]) -> tuple[Any, Any]:
-    """What the last step of a path is taken in, and that step. Raises BadRequest."""
+    """Return the container that the last element of a path applies to, and that element as a key or an index.
+
+    Raises BadRequest for an invalid path.
+    """
     if not isinstance(document, dict | list):
         raise BadRequest("A JSON scalar has no paths")
     if None in path:
@@ -147,11 +161,12 @@ def _place(document: Any, path: Sequence[str | None]) -> tuple[Any, Any]:
     parent = descendant(document, path[:-1])
     step = _step(parent, path[-1])
     if isinstance(parent, list) and not isinstance(step, int):
-        raise BadRequest(f"'{step}' is no index of a JSON array")
+        raise BadRequest(f"'{step}' is not an index of a JSON array")
     return parent, step
 
 
 def without_path(document: Any, path: Sequence[str | None]) -> Any:
+    """Implement ``#-``: delete the value at a path in place, and return the document."""
     parent, step = _place(document, path)
     if child(parent, step) is not MISSING:
         del parent[step]
@@ -159,7 +174,7 @@ def without_path(document: Any, path: Sequence[str | None]) -> Any:
 
 
 def with_value(document: Any, path: Sequence[str | None], value: Any, creates: bool = True) -> Any:
-    """``jsonb_set``."""
+    """Implement ``jsonb_set``: set the value at a path in place, adding it if it is missing and ``creates`` is true."""
     parent, step = _place(document, path)
     if child(parent, step) is MISSING:
         return with_inserted(document, path, value) if creates else document
@@ -168,7 +183,7 @@ def with_value(document: Any, path: Sequence[str | None], value: Any, creates: b
 
 
 def with_inserted(document: Any, path: Sequence[str | None], value: Any, is_after: bool = False) -> Any:
-    """``jsonb_insert``."""
+    """Implement ``jsonb_insert``: insert an array element or a new object key at a path, in place."""
     parent, step = _place(document, path)
     if isinstance(parent, list):
         parent.insert(max(0, (step + len(parent) if step < 0 else step) + is_after), value)
@@ -180,6 +195,7 @@ def with_inserted(document: Any, path: Sequence[str | None], value: Any, is_afte
 
 
 def without_nulls(document: Any) -> Any:
+    """Return a copy of the document without the object keys whose value is null, at all levels."""
     if isinstance(document, dict):
         return {key: without_nulls(value) for key, value in document.items() if value is not None}
     return list(map(without_nulls, document)) if isinstance(document, list) else document

@@ -17,7 +17,10 @@ from cratepy.model.types import JSON, JSONB, TEXT, DataType
 
 
 def _scalar(name: str, types: str, compute: Callable[..., Any], *, takes_null: bool = False) -> Declaration:
-    """A function of documents. ``J`` in the types stands for both ``json`` and ``jsonb``."""
+    """Declare a scalar function whose ``compute`` takes decoded documents.
+
+    ``J`` in ``types`` means ``json`` and ``jsonb``.
+    """
 
     def row_of(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         is_jsonb = result == JSONB or (result != JSON and JSONB in arguments)
@@ -28,6 +31,7 @@ def _scalar(name: str, types: str, compute: Callable[..., Any], *, takes_null: b
 
 
 def _scalars_of(kind: str) -> Iterator[Declaration]:
+    """Yield the declarations of the scalar functions named after ``kind``, which is ``json`` or ``jsonb``."""
     yield _scalar(f"to_{kind}", f"V -> {kind}", lambda document: document)
     yield _scalar(f"_{kind}_of_items", f"E[] -> {kind}", lambda items: items or documents.MISSING)
     yield _scalar(f"{kind}_typeof", f"{kind} -> text", documents.type_of)
@@ -46,12 +50,14 @@ def _scalars_of(kind: str) -> Iterator[Declaration]:
 
 
 def _ordering(symbol: str, compare: Callable[[Any, Any], bool]) -> Declaration:
+    """Declare the comparison operator ``symbol`` for jsonb."""
     return _scalar(
         f"_jsonb_op_{symbol}", "jsonb,jsonb -> boolean", lambda *sides: compare(*map(documents.order_of, sides))
     )
 
 
 def _has_keys(document: Any, keys: list[str | None]) -> Iterator[bool]:
+    """Yield, for each non-NULL key, whether the document has it."""
     return (documents.has_key(document, key) for key in keys if key is not None)
 
 
@@ -88,6 +94,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
 def _table(
     name: str, kind: DataType, columns: Columns, parts: Callable[[Any], Iterable[Row]]
 ) -> TableFunctionDeclaration:
+    """Declare a JSON table function. ``parts`` yields its rows from the decoded argument."""
+
     def rows(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
         check_result(f"{kind.name}_{name}", 0, work_bytes=parsed_bytes(values[0]))
         for row in () if values[0] is None else parts(document_of(values[0], kind)):
@@ -102,6 +110,7 @@ def _table(
 
 
 def _tables_of(kind: DataType) -> Iterator[TableFunctionDeclaration]:
+    """Yield the declarations of the table functions for ``json`` or ``jsonb``."""
     for suffix, value in (("", kind), ("_text", TEXT)):
         yield _table(
             f"each{suffix}", kind, (("key", TEXT), ("value", value)), lambda top: expect("object", top).items()

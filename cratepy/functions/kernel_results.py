@@ -1,7 +1,8 @@
-"""What a kernel over Arrow arrays gives, and what kernels have in common.
+"""Defines the result type of Arrow kernels and the helpers that they share.
 
-The row function of a declaration says what it means. A kernel computes the usual rows faster and leaves the odd ones to it, errors among them:
-some by :class:`Partly`, the whole batch by None.
+A function's row implementation defines its meaning. Its kernel computes the common rows faster and leaves unusual rows,
+including those that raise, to the row implementation. It marks such rows in a :class:`PartialResult`, or returns None
+to leave the whole batch.
 """
 
 from __future__ import annotations
@@ -17,48 +18,48 @@ from cratepy.records import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Partly:
-    """The results of a batch, but for the rows that are flagged."""
+    """A kernel's results for a batch, with a mask of the rows that the row implementation must compute instead."""
 
     values: pa.Array
     is_left: np.ndarray
 
 
 def flags(booleans: pa.Array) -> np.ndarray:
-    """NULL is false."""
+    """Convert a boolean Arrow array to a NumPy array, with NULL as False."""
     found: np.ndarray = (booleans.fill_null(False) if booleans.null_count else booleans).to_numpy(zero_copy_only=False)
     return found
 
 
 def numbers(array: pa.Array) -> np.ndarray:
-    """NULL is 0; a timestamp is its milliseconds."""
+    """Convert a numeric or timestamp Arrow array to a NumPy array, with NULL as 0 and timestamps as integers."""
     plain = array.view(pa.int64()) if pa.types.is_timestamp(array.type) else array
     found: np.ndarray = (plain.fill_null(0) if plain.null_count else plain).to_numpy()
     return found
 
 
 def nulls_of(*arrays: pa.Array) -> np.ndarray | None:
-    """Which rows have a NULL; None if none has."""
+    """Return a mask of the rows in which any of the arrays is NULL, or None if there are no NULLs."""
     masks = [flags(array.is_null()) for array in arrays if array.null_count]
     return np.logical_or.reduce(masks) if masks else None
 
 
 def plain_texts(array: pa.Array) -> pa.Array:
-    """Few of Arrow's functions take views."""
+    """Cast a ``string_view`` array to ``large_string``. Most Arrow compute functions do not accept views."""
     return array.cast(pa.large_string()) if array.type == pa.string_view() else array
 
 
 def text(value: str | None) -> pa.Scalar:
-    """To stand beside :func:`plain_texts`."""
+    """Return a ``large_string`` scalar, for use with arrays from :func:`as_large_string`."""
     return pa.scalar(value, pa.large_string())
 
 
 def only_value(array: pa.Array) -> Any:
-    """The value all rows have; None if there is none."""
+    """Return the value that all rows of the array share, or None if they differ, are NULL or there are none."""
     return array[0].as_py() if is_repeated(array) else None
 
 
 def is_repeated(array: pa.Array) -> bool:
-    """Whether all rows have one value, as they have where the engine passes a constant."""
+    """Return True if all rows hold the same non-NULL value, as they do when the engine passes a constant."""
     if len(array) == 0 or array.null_count:
         return False
     codes = value_codes(array)
@@ -66,14 +67,21 @@ def is_repeated(array: pa.Array) -> bool:
 
 
 def value_codes(array: pa.Array) -> pa.Array:
-    """Equal codes mean equal values. Texts out of one dictionary have equal views, so their characters need not be looked at."""
+    """Return a cheap stand-in for an array, in which equal elements imply equal values.
+
+    For ``string_view`` these are the 16-byte views. Strings from one dictionary have equal views, so their characters
+    need not be compared. Other arrays are returned unchanged.
+    """
     if array.type != pa.string_view():
         return array
     return pa.Array.from_buffers(pa.binary(16), len(array), array.buffers()[:2], offset=array.offset)
 
 
 def of_form(texts: pa.Array, form: str) -> tuple[pa.Array, np.ndarray]:
-    """The texts that a pattern of RE2 matches as a whole, NULL for the others, and which those are."""
+    """Replace the strings that do not fully match the RE2 pattern ``form`` by NULL.
+
+    Also return a mask of those rows.
+    """
     plain = plain_texts(texts)
     fits = pc.match_substring_regex(plain, rf"\A(?:{form})\z")
     is_left = flags(pc.invert(fits))

@@ -1,4 +1,4 @@
-"""The words of the SQL dialect, for ``pg_get_keywords()``: which may not be an unquoted name, and which may."""
+"""Lists the SQL keywords for ``pg_get_keywords()``. Only the unreserved ones can be used as unquoted names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Functions of SQL arrays over whole batches: the elements of all rows are one Arrow array, and numpy says which belong to which row."""
+"""Provides Arrow kernels for the functions on SQL arrays.
+
+The elements of all rows are flattened into one Arrow array, and NumPy offsets record which row each belongs to.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,8 @@ COMPARISONS: Final = {
 
 
 class _Elements:
+    """The flattened elements of a list array, with the length, start and end of each row."""
+
     def __init__(self, lists: pa.Array) -> None:
         self.values = plain_texts(lists.flatten())
         self.lengths: np.ndarray = numbers(pc.list_value_length(lists)).astype(np.int64)
@@ -33,13 +38,16 @@ class _Elements:
         self.starts = self.ends - self.lengths
 
     def counts(self, marks: np.ndarray) -> np.ndarray:
-        """How many elements of each row are marked."""
+        """Return, for each row, how many of its elements are true in the mask ``marks``."""
         before = np.concatenate([[0], marks.cumsum()])
         found: np.ndarray = before[self.ends] - before[self.starts]
         return found
 
     def beside(self, operands: pa.Array) -> pa.Array | pa.Scalar | None:
-        """For each element the operand of its row; None if that would be too much text."""
+        """Repeat each row's operand once per element of that row. A constant operand gives a scalar.
+
+        Returns None if the repeated strings would exceed the batch size limit.
+        """
         plain = plain_texts(operands[:1] if is_repeated(operands) else operands)
         if len(plain) == 1:
             return plain[0]
@@ -50,7 +58,11 @@ class _Elements:
 
 
 def _of_plain_elements(kernel: Callable[..., Any], *, is_ordered: bool = False) -> ArrowMaker:
-    """For one-dimensional arrays whose elements Arrow compares as SQL does; the engine has addresses as texts."""
+    """Return a factory that offers the kernel only for one-dimensional arrays whose elements Arrow compares as SQL
+    does.
+
+    ``is_ordered`` excludes IP addresses, which the engine holds as strings.
+    """
     kinds = IDENTICAL_KINDS - {"ip"} if is_ordered else IDENTICAL_KINDS
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
@@ -61,7 +73,7 @@ def _of_plain_elements(kernel: Callable[..., Any], *, is_ordered: bool = False) 
 
 
 def quantified(symbol: str, *, is_all: bool) -> ArrowMaker:
-    """``operand OP ANY (array)`` and ``ALL``, in three-valued logic."""
+    """Return the kernel factory for ``operand OP ANY (array)`` or ``ALL``, in three-valued logic."""
 
     def kernel(operands: pa.Array, lists: pa.Array) -> pa.Array | None:
         elements = _Elements(lists)
@@ -76,6 +88,7 @@ def quantified(symbol: str, *, is_all: bool) -> ArrowMaker:
 
 
 def _overlaps(left: pa.Array, right: pa.Array) -> pa.Array | None:
+    """Test whether two arrays share an element in each row. Return None unless one side is constant."""
     known, lists = (right, left) if is_repeated(right) else (left, right)
     if not is_repeated(known):
         return None
@@ -88,7 +101,10 @@ overlaps: Final = _of_plain_elements(_overlaps)
 
 
 def extremes(*, is_largest: bool) -> ArrowMaker:
-    """``array_min`` and ``array_max`` of numbers and times. Rows with a NULL, a NaN or a zero that may have a sign are left."""
+    """Return the kernel factory for ``array_min`` or ``array_max`` of numbers and timestamps.
+
+    Rows with a NULL element, or whose float result is NaN or a zero of uncertain sign, are marked for fallback.
+    """
 
     def kernel(lists: pa.Array) -> Partly:
         elements = _Elements(lists)
@@ -106,7 +122,7 @@ def extremes(*, is_largest: bool) -> ArrowMaker:
 
 
 def elements_at(lists: pa.Array, indexes: pa.Array) -> pa.Array:
-    """``array[index]``."""
+    """Return ``array[index]`` for each row. Indexes start at 1, and one that is out of range gives NULL."""
     elements, wanted = _Elements(lists), numbers(indexes)
     is_outside = (wanted < 1) | (wanted > elements.lengths)
     return elements.values.take(pa.array(elements.starts + wanted - 1, mask=is_outside))
@@ -117,6 +133,9 @@ def lengths(lists: pa.Array) -> pa.Array:
 
 
 def first_lengths(lists: pa.Array, dimensions: pa.Array) -> Partly:
-    """``array_length(array, 1)``: an empty one has none."""
+    """Compute ``array_length(array, 1)``, which is NULL for an empty array.
+
+    Other dimensions are marked for fallback.
+    """
     found = lengths(lists)
     return Partly(pc.if_else(pc.greater(found, 0), found, None), numbers(dimensions) != 1)

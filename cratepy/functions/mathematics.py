@@ -1,7 +1,7 @@
-"""Mathematical functions. Doubles follow IEEE 754 and Java's Math; numerics carry 34 digits.
+"""Implements the mathematical functions. Doubles follow IEEE 754 and Java's Math, and numerics have 34 digits.
 
-Source: CrateDB's scalar.arithmetic package: round is half-up, ceil/floor/round of real give integer and of double
-bigint, logarithms of what has none are errors, out of range is an error (CrateDB saturates).
+As in CrateDB's scalar.arithmetic package, round goes half up, ceil, floor and round return integer for real and bigint
+for double, and an undefined logarithm is an error. A result out of range is an error, whereas CrateDB saturates.
 """
 
 from __future__ import annotations
@@ -40,6 +40,10 @@ def _half_up(value: float) -> int:
 
 
 def _rounded(value: float, how: Callable[[float], int], kind: str) -> int:
+    """Round a float to an integer with ``how``.
+
+    Raise RowOverflow if it is not finite or does not fit the type ``kind``.
+    """
     if math.isnan(value):
         raise RowOverflow(f"NaN is out of range of {kind}")
     if math.isinf(value):
@@ -50,6 +54,8 @@ def _rounded(value: float, how: Callable[[float], int], kind: str) -> int:
 def _rounding_row(
     how: Callable[[Any], int], mode: str
 ) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    """Return a row function factory for a rounding function. ``how`` rounds floats and ``mode`` rounds decimals."""
+
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         if len(arguments) == 2:
             return partial(_round_numeric, mode=mode) if result.kind == "numeric" else _trunc_digits
@@ -63,6 +69,8 @@ def _rounding_row(
 
 
 def _rounding_sql(name: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
+    """Return a template chooser for rounding an integer, which is at most a widening cast."""
+
     def choose(arguments: tuple[DataType, ...], result: DataType) -> str | None:
         if len(arguments) == 1 and arguments[0].is_integer:
             return (
@@ -86,7 +94,7 @@ def _rounding_arrow(
 
 
 def _round_numeric(value: str, digits: int, *, mode: str) -> str:
-    # No numeric has more digits on either side of its point.
+    # No numeric has more digits than this on either side of the decimal point.
     digits = max(-WHOLE_DIGITS_MAX - 1, min(digits, FRACTION_DIGITS_MAX))
     number = decimal_of(value)
     _, _, fraction = value.partition(".")
@@ -95,11 +103,12 @@ def _round_numeric(value: str, digits: int, *, mode: str) -> str:
     return numeric_text(number.quantize(decimal.Decimal(1).scaleb(-digits), mode, EXACT_CONTEXT))
 
 
-#: More digits than a double has after the point, more than it has before it.
+#: More digits than a double has on either side of the decimal point.
 _DOUBLE_DIGITS_MAX: Final = 330
 
 
 def _trunc_digits(value: float, digits: int) -> float:
+    """Truncate a double towards zero to ``digits`` decimal places."""
     if math.isnan(value) or math.isinf(value) or digits > _DOUBLE_DIGITS_MAX:
         return value
     if digits < -_DOUBLE_DIGITS_MAX:
@@ -122,6 +131,7 @@ def _sign(value: float) -> float:
 
 
 def _logarithm(value: float, base: float | None = None) -> float:
+    """Return the logarithm to ``base``, or to base 10. Raise CrateDB's errors where it is undefined."""
     shown = "log(x)" if base is None else "log(x, b)"
     if base is None:
         result = math.log10(value) if value > 0 else _bad_logarithm(value)
@@ -141,7 +151,7 @@ def _logarithms(values: Any, bases: Any = None) -> Any:
     if bases is None:
         return pc.log10(values)
     below = pc.ln(bases)
-    # An infinite divisor would hide that the base is none.
+    # An infinite divisor would hide that the base is invalid.
     return pc.divide(pc.ln(values), pc.if_else(pc.and_(pc.is_finite(below), pc.not_equal(below, 0)), below, math.nan))
 
 
@@ -150,10 +160,12 @@ def _natural(value: float) -> float:
 
 
 def _bad_logarithm(value: float) -> float:
+    """Return the IEEE 754 logarithm of a value that is not positive: minus infinity for 0, else NaN."""
     return -math.inf if value == 0 else math.nan
 
 
 def _java(value: float) -> str:
+    """Format NaN or an infinity as Java does."""
     return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
 
 
@@ -171,7 +183,7 @@ def _sqrt(value: float) -> float:
 
 
 def _quiet(function: Callable[..., float]) -> Callable[..., float]:
-    """As Java computes it: NaN where Python raises, infinity where it overflows."""
+    """Wrap a math function so that, as in Java, a domain error gives NaN and an overflow gives infinity."""
 
     def quiet(*values: float) -> float:
         try:
@@ -185,6 +197,8 @@ def _quiet(function: Callable[..., float]) -> Callable[..., float]:
 
 
 def _in_unit_range(function: Callable[[float], float]) -> Callable[[float], float]:
+    """Wrap a function so that it raises SQLParseError for an argument outside [-1, 1]."""
+
     def checked(value: float) -> float:
         if abs(value) > 1:
             raise SQLParseError(
@@ -201,6 +215,9 @@ def _cot(value: float) -> float:
 
 
 def _real_or_numeric(name: str, function: Callable[..., float]) -> Callable[..., Callable[..., Any]]:
+    """Return a row function factory that uses ``function`` for doubles and the decimal version of ``name`` for
+    numerics.
+    """
     quiet = _quiet(function)
 
     def make(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
@@ -213,7 +230,10 @@ def _real_or_numeric(name: str, function: Callable[..., float]) -> Callable[...,
 
 
 def _function(name: str, function: Callable[..., float], *, sql: str | None = None, doc: str = "") -> Declaration:
-    """Without ``sql`` of the engine it is Arrow's function of that name."""
+    """Declare a function of one double or numeric.
+
+    Without an ``sql`` template, doubles use Arrow's function of that name.
+    """
 
     def template(_arguments: tuple[DataType, ...], result: DataType) -> str | None:
         return sql if result.kind != "numeric" else None

@@ -1,8 +1,8 @@
-"""How many digits the result of a function of numerics can have.
+"""Derives the maximum precision and scale of the result of a function of numerics.
 
-What is computed from columns has no more digits than their types allow. As long as a decimal of Arrow holds them, the engine
-computes with decimals; a result of any size (a quotient, a power, a text read as a number) is a text in Arrow and computed
-row by row. In: a function's name, the types of its arguments. Out: the type of its result.
+A value computed from columns has no more digits than their types allow. While an Arrow decimal can hold those digits,
+the engine computes with decimals. A result of unbounded size, such as a quotient, a power or a parsed string, is a
+string in Arrow and is computed row by row.
 """
 
 from __future__ import annotations
@@ -12,22 +12,25 @@ from typing import Final
 
 from cratepy.model.types import NUMERIC, DataType, array_of, bounded_numeric, decimal_digits
 
-#: Digits that a sum has more than its summands: of ten thousand million rows.
+#: The digits that a sum has in addition to its summands', enough for ten billion rows.
 _SUM_DIGITS: Final = 10
 _Digits = tuple[int, int]
 
 
 def _of_sum(left: _Digits, right: _Digits) -> _Digits:
+    """Return the (precision, scale) of a sum or difference."""
     scale = max(left[1], right[1])
     return max(left[0] - left[1], right[0] - right[1]) + scale + 1, scale
 
 
 def _of_remainder(left: _Digits, right: _Digits) -> _Digits:
+    """Return the (precision, scale) of a remainder."""
     scale = max(left[1], right[1])
     return max(left[0] - left[1], right[0] - right[1]) + scale, scale
 
 
 def _of_product(left: _Digits, right: _Digits) -> _Digits:
+    """Return the (precision, scale) of a product."""
     return left[0] + right[0], left[1] + right[1]
 
 
@@ -36,6 +39,7 @@ def _same(value: _Digits) -> _Digits:
 
 
 def _whole(value: _Digits) -> _Digits:
+    """Return the (precision, scale) of a value that is rounded to an integer."""
     return value[0] - value[1] + 1, 0
 
 
@@ -56,7 +60,9 @@ _BOUNDS: Final[dict[str, Callable[..., _Digits]]] = {
 
 
 def bounded_result(function: str, arguments: Sequence[DataType], result: DataType) -> DataType:
-    """The result's type with its bounds, if it is a numeric without precision and they are known."""
+    """Return the result type of a call, with digit bounds added if it is an unconstrained numeric and
+    they are known.
+    """
     if function == "collect_set" and result == array_of(NUMERIC):
         return array_of(arguments[0])
     bound = _BOUNDS.get(function)
@@ -68,6 +74,9 @@ def bounded_result(function: str, arguments: Sequence[DataType], result: DataTyp
 
 
 def bounded_argument(parameter: DataType, argument: DataType) -> DataType:
-    """What a whole number is cast to for a parameter that is a numeric."""
+    """Return the type to cast an argument to.
+
+    For a numeric parameter it carries the argument's digit bounds, if known.
+    """
     digits = decimal_digits(argument)
     return bounded_numeric(*digits) if parameter == NUMERIC and digits is not None else parameter

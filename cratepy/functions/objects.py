@@ -1,8 +1,9 @@
-"""Object functions: building (``_map``), taking parts out (``subscript``), keys.
+"""Implements the functions that build objects (``_map``), read their fields (``subscript``) and list their keys.
 
-An object is a ``dict``. ``subscript(object, name)`` is declared as undefined: the analyzer sets the call's type to the
-declared type of the part, and the value is converted to it. A part of an array of objects is the array of the parts.
-A third argument marks a key of a table that may hold conflicts: a value of another type is NULL then.
+An object is a ``dict``. ``subscript(object, name)`` is declared with an undefined result: the analyzer sets the call's
+type to the field's declared type, and the value is converted to it. A field of an array of objects is the array of that
+field's values. A third argument marks a key of a table that may hold conflicting values, and a value of another type is
+then NULL.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from cratepy.model.types import JSON_TEXT_KINDS, DataType
 
 
 def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that builds an object from alternating names and values."""
     types = arguments[1::2]
 
     def build(*parts: Any) -> dict[str, Any]:
@@ -30,6 +32,7 @@ def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[...
 
 
 def _part(value: Any, name: str) -> Any:
+    """Return a field of an object, or of each object in a possibly nested array."""
     if isinstance(value, list):
         return [None if item is None else _part(item, name) for item in value]
     return value.get(name) if isinstance(value, dict) else None

@@ -1,15 +1,14 @@
-"""Operators: comparison, logic, concatenation, ANY and ALL.
+"""Implements the operators for comparison, logic, concatenation, ANY and ALL.
 
-Canonical names::
+Their canonical names are::
 
-    op_= op_<> op_< op_<= op_> op_>= op_is_distinct_from        comparison
-    op_and op_or op_not op_isnull op_is_true op_is_false        logic
-    op_|| op_<< op_&&                                           text/array/object concatenation, ip in CIDR, overlap
-    op_any_= … op_any_>=  op_all_= … op_all_>=                  operand OP ANY/ALL (array); first argument is the operand
-    (``op_+ op_- op_* op_/ op_% op_^ op_negate`` are in ``arithmetic``, LIKE and regular expressions in ``patterns``,
-    bitwise operators in ``bits``.)
+  op_= op_<> op_< op_<= op_> op_>= op_is_distinct_from   comparison
+  op_and op_or op_not op_isnull op_is_true op_is_false   logic
+  op_|| op_<< op_&&                                      concatenation, IP in CIDR block, overlap
+  op_any_= … op_any_>=  op_all_= … op_all_>=             operand OP ANY/ALL (array), operand first
 
-Source: CrateDB's operators. Comparisons other than equality exist for primitive types only.
+Arithmetic operators are in ``arithmetic``, LIKE and regular expressions in ``patterns``, and bitwise operators in
+``bitwise``. As in CrateDB, comparisons other than equality exist only for primitive types.
 """
 
 from __future__ import annotations
@@ -80,7 +79,7 @@ _COMPARE: Final[dict[str, Callable[[Any, Any], bool]]] = {
 
 
 def compared(symbol: str, data_type: DataType) -> Callable[[Any, Any], bool]:
-    """The comparison of two values of one type, neither NULL."""
+    """Return a function that applies the comparison ``symbol`` to two non-NULL values of the type."""
     compare = _COMPARE[symbol]
     return lambda left, right: compare(order_key(left, data_type), order_key(right, data_type))
 
@@ -92,7 +91,7 @@ def _comparison_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
 def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
         if symbol not in ("=", "<>") and arguments[0].kind in ("ip", *CONSTRUCTED_KINDS):
-            return None  # The engine has them as texts.
+            return None  # The engine holds these as strings, whose order differs.
         if all(argument.kind in _NATIVE_COMPARISON for argument in arguments):
             return f"({{0}} {symbol} {{1}})"
         return None
@@ -147,6 +146,7 @@ def _concat_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[
 
 
 def _as_list(value: Any, *, is_array: bool) -> list[Any]:
+    """Return an operand of array concatenation as a list. A NULL array is empty, and a scalar is one element."""
     if value is None:
         return [] if is_array else [None]
     return list(value) if is_array else [value]
@@ -157,14 +157,14 @@ def _concat_sql(_arguments: tuple[DataType, ...], result: DataType) -> str | Non
 
 
 def leaf_values(array: list[Any], depth: int) -> list[Any]:
-    """The elements of a nested array, ``depth`` levels taken away."""
+    """Flatten a nested array by ``depth`` levels, skipping NULL subarrays."""
     for _ in range(depth):
         array = [item for inner in array if inner is not None for item in inner]
     return array
 
 
 def any_of(compare: Callable[[Any, Any], bool | None], operand: Any, array: list[Any]) -> bool | None:
-    """``operand OP ANY (array)`` in three-valued logic."""
+    """Evaluate ``operand OP ANY (array)`` in three-valued logic."""
     found: bool | None = False
     for item in array:
         answer = None if operand is None or item is None else compare(operand, item)
@@ -176,7 +176,7 @@ def any_of(compare: Callable[[Any, Any], bool | None], operand: Any, array: list
 
 
 def all_of(compare: Callable[[Any, Any], bool | None], operand: Any, array: list[Any]) -> bool | None:
-    """``operand OP ALL (array)`` in three-valued logic."""
+    """Evaluate ``operand OP ALL (array)`` in three-valued logic."""
     found: bool | None = True
     for item in array:
         answer = None if operand is None or item is None else compare(operand, item)
@@ -190,6 +190,8 @@ def all_of(compare: Callable[[Any, Any], bool | None], operand: Any, array: list
 def quantified_row(
     quantifier: Callable[..., bool | None], symbol: str
 ) -> Callable[[tuple[DataType, ...], DataType], Callable[[Any, Any], bool | None]]:
+    """Return a row function factory for the comparison ``symbol`` with ANY or ALL, as ``quantifier`` decides."""
+
     def make(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool | None]:
         operand, array = arguments
         compare = compared(symbol, operand)
@@ -202,6 +204,7 @@ def quantified_row(
 
 
 def array_depth(data_type: DataType) -> int:
+    """Return the number of array dimensions of a type, which is 0 for a scalar."""
     depth = 0
     while data_type.kind == "array":
         assert data_type.element is not None

@@ -1,8 +1,8 @@
-"""Texts as SQL values: numbers, booleans, timestamps, times, intervals, addresses, shapes, arrays.
+"""Parses strings into SQL values: numbers, booleans, timestamps, times, intervals, IP addresses, points and arrays.
 
-In: text. Out: a SQL value, or :class:`Unparsable` (ValueError) if the text is none. The cast's error text is made by
-``casts``. Source: CrateDB's type classes (``BooleanType``, ``TimestampType``, ``TimeTZParser``, ``IntervalParser``,
-``ArrayLiteral``); where CrateDB takes nonsense for a value it is refused here.
+The parsers raise :class:`Unparsable`, and ``casts`` turns that into the error message. They follow CrateDB's
+``BooleanType``, ``TimestampType``, ``TimeTZParser``, ``IntervalParser`` and ``ArrayLiteral``, but reject the malformed
+input that CrateDB accepts.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from cratepy.model.addresses import normal_address
 
 
 class Unparsable(ValueError):
-    """The text is no value of the type."""
+    """A string is not a valid value of the type."""
 
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
@@ -67,7 +67,7 @@ def parse_boolean(text: str) -> bool:
 
 
 def parse_ip(text: str) -> str:
-    """The normal form; IPv4 written as IPv6 becomes IPv4."""
+    """Parse an IP address into its normal form. An IPv4-mapped IPv6 address becomes IPv4."""
     try:
         return normal_address(text)
     except ValueError as error:
@@ -103,13 +103,19 @@ _PLAIN_TIMESTAMP: Final = re.compile(
 
 
 def parse_timestamp(text: str, *, keeps_zone: bool) -> int:
-    """Milliseconds since 1970; a number is milliseconds; without ``keeps_zone`` an offset is ignored."""
+    """Parse a timestamp into milliseconds since 1970. A bare integer is taken as milliseconds.
+
+    A UTC offset in the text is ignored unless ``keeps_zone`` is true.
+    """
     plain = plain_timestamp(text, keeps_zone=keeps_zone)
     return any_timestamp(text, keeps_zone=keeps_zone) if plain is None else plain
 
 
 def plain_timestamp(text: str, *, keeps_zone: bool) -> int | None:
-    """:func:`parse_timestamp` of the forms that programs write, by what is written in C: 1 µs instead of 8; else None."""
+    """Parse a timestamp in the common ISO 8601 formats, or return None for any other text.
+
+    This is the fast path of :func:`parse_timestamp`. It uses ``fromisoformat``, which takes 1 µs instead of 8.
+    """
     if not _PLAIN_TIMESTAMP.match(text):
         return None
     try:
@@ -127,7 +133,7 @@ def plain_timestamp(text: str, *, keeps_zone: bool) -> int | None:
 
 
 def any_timestamp(text: str, *, keeps_zone: bool) -> int:
-    """:func:`parse_timestamp` of every form."""
+    """Parse a timestamp in any supported format. This is the general path of :func:`parse_timestamp`."""
     if _INTEGER.fullmatch(text):
         return _in_range(int(text), text)
     match = _TIMESTAMP.fullmatch(text)
@@ -149,6 +155,7 @@ def any_timestamp(text: str, *, keeps_zone: bool) -> int:
 
 
 def _in_range(value: int, text: str) -> int:
+    """Return the value, or raise Unparsable if it does not fit in a signed 64-bit integer."""
     if not -(2**63) <= value < 2**63:
         raise Unparsable(text)
     return value
@@ -167,6 +174,7 @@ def _time_micros(match: re.Match[str], text: str) -> int:
 
 
 def _zone_seconds(zone: str | None, text: str) -> int:
+    """Parse a UTC offset such as ``+01:30`` into seconds. ``text`` is the whole input, for the error."""
     if zone is None or zone in "Zz":
         return 0
     digits = zone[1:].replace(":", "")
@@ -180,7 +188,10 @@ def _zone_seconds(zone: str | None, text: str) -> int:
 
 
 def parse_time(text: str) -> list[int]:
-    """``[microseconds since midnight, offset in seconds]``; a bare number is microseconds."""
+    """Parse a time with time zone into ``[microseconds since midnight, offset in seconds]``.
+
+    A bare integer is taken as microseconds, unless it has 2, 4 or 6 digits.
+    """
     if _INTEGER.fullmatch(text) and len(text) not in (2, 4, 6):
         micros = int(text)
         if not 0 <= micros <= 86_400_000_000:
@@ -220,7 +231,9 @@ _NUMBER_AND_UNIT: Final = re.compile(r"([+-]?\d+(?:\.\d+)?)([a-zA-Z]+)")
 
 
 def parse_interval(text: str) -> list[int]:
-    """SQL standard (``1-2 3 4:05:06``), PostgreSQL (``1 year 2 mons``) and ISO 8601 (``P1Y2M3DT4H``)."""
+    """Parse an interval in SQL standard (``1-2 3 4:05:06``), PostgreSQL (``1 year 2 mons``) or ISO 8601
+    (``P1Y2M3DT4H``) format.
+    """
     period = _PERIOD.fullmatch(text)
     if period is not None and len(text.lstrip("-")) > 1 and text[-1] not in "PT":
         return _iso_interval(period)
@@ -243,12 +256,13 @@ def parse_interval(text: str) -> list[int]:
 
 
 def _unit_apart(word: str) -> list[str]:
-    """``1h`` is ``1 h``; ``1e3`` is a number."""
+    """Split a word such as ``1h`` into its number and its unit. Other words, such as ``1e3``, stay whole."""
     match = None if _NUMBER.fullmatch(word) else _NUMBER_AND_UNIT.fullmatch(word)
     return [word] if match is None else [match[1], match[2]]
 
 
 def _interval_part(words: list[str], position: int, text: str) -> tuple[int, tuple[int, int, int]]:
+    """Parse the interval component at ``position``. Return the words consumed and its (months, days, milliseconds)."""
     word = words[position]
     if (clock := _CLOCK.fullmatch(word)) is not None:
         milliseconds = _clock_ms(clock)
@@ -275,7 +289,8 @@ def _clock_ms(clock: re.Match[str]) -> int:
 
 
 def _scaled(count: decimal.Decimal, unit: tuple[int, int, int], text: str) -> tuple[int, int, int]:
-    # The integer of 1e999999999 would take minutes to make.
+    """Multiply a (months, days, milliseconds) unit by a count. Raise Unparsable for a fraction of months or days."""
+    # Converting 1e999999999 to an integer would take minutes.
     if count.adjusted() > limits.NUMBER_CHARS_MAX or (count != int(count) and not unit[2]):
         raise Unparsable(text)
     months, days, milliseconds = (int(count * part) for part in unit)
@@ -301,7 +316,7 @@ _POINT: Final = re.compile(r"POINT\s*\(\s*(\S+)\s+(\S+)\s*\)", re.IGNORECASE)
 
 
 def parse_point(text: str) -> list[float]:
-    """``POINT (lon lat)``, ``[lon, lat]`` or PostgreSQL's ``(lon,lat)``."""
+    """Parse ``POINT (lon lat)``, ``[lon, lat]`` or PostgreSQL's ``(lon,lat)`` into ``[longitude, latitude]``."""
     match = _POINT.fullmatch(text.strip()) or _PAIR.fullmatch(text.strip())
     if match is not None:
         return checked_point([parse_float(match[1]), parse_float(match[2])], text)
@@ -313,6 +328,7 @@ def parse_point(text: str) -> list[float]:
 
 
 def checked_point(value: Any, shown: object) -> list[float]:
+    """Return a value as ``[longitude, latitude]``, or raise Unparsable with ``shown`` if it is not a valid point."""
     if not isinstance(value, list) or len(value) != 2:
         raise Unparsable(str(shown))
     if not all(isinstance(part, int | float) and not isinstance(part, bool) for part in value):
@@ -328,12 +344,12 @@ _BOUNDS: Final = re.compile(r"\A(?:\[-?\d+:-?\d+\])+=")
 
 
 def without_array_bounds(text: str) -> str:
-    """Here all arrays begin at 1."""
+    """Remove a prefix such as ``[0:2]=`` from an array literal. Arrays always start at 1 here."""
     return _BOUNDS.sub("", text.strip())
 
 
 def parse_array(text: str) -> list[Any]:
-    """PostgreSQL's ``{a,"b",NULL,{c}}``: items are texts, lists or None."""
+    """Parse a PostgreSQL array literal such as ``{a,"b",NULL,{c}}`` into nested lists of strings and None."""
     position, items = _array_items(text.strip(), 0, 1)
     if position != len(text.strip()):
         raise Unparsable(text)
@@ -353,6 +369,7 @@ def unescape_array_item(text: str) -> str:
 
 
 def _array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
+    """Parse the braced list at ``position``. Return the position after it and its items."""
     if not text.startswith("{", position) or depth > limits.STATEMENT_NESTING_MAX:
         raise Unparsable(text)
     items: list[Any] = []

@@ -1,12 +1,11 @@
-"""Which partitions a WHERE leaves: told by their values alone, before any shard is asked.
+"""Prunes the partitions of a scan by their partition values, before any shard is read.
 
-In: a scan's filter and, if there is one yet, the running statement. Out: the partitions that may have rows for which it is true. What a
-filter says of the PARTITIONED BY columns is evaluated for the values of each partition. What it says of another column counts, too, if
-a generated column is made of that one: with ``month GENERATED ALWAYS AS date_trunc('month', ts)`` the rows of ``ts >= '2024-05-17'``
-are in partitions with ``month >= '2024-05-01'``, because date_trunc keeps the order.
+Conditions on the PARTITIONED BY columns are evaluated for each partition. A condition on another column also counts if
+a partition column is generated from it. With ``month GENERATED ALWAYS AS date_trunc('month', ts)``, the rows with ``ts
+>= '2024-05-17'`` are in partitions with ``month >= '2024-05-01'``, because date_trunc is monotonic.
 
-Everything else says nothing, and leaves all partitions. While a statement is compiled its parameters say nothing; they do when it runs.
-After CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander``.
+All other conditions keep every partition. Parameters prune nothing at compile time, but do once the statement runs.
+Modelled on CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander``.
 """
 
 from __future__ import annotations
@@ -31,14 +30,14 @@ from cratepy.model.state import ClusterState
 from cratepy.model.table_blocks import check_blocks
 from cratepy.model.types import BOOLEAN
 
-#: A partition: its SQL values in the order of the PARTITIONED BY columns, and last its uuid.
+#: A partition: its SQL values in the order of the PARTITIONED BY columns, followed by its uuid.
 Entry = tuple[Any, ...]
-#: Those that may have rows that are wanted, in their order.
+#: A function that returns the partitions which may hold matching rows, in their original order.
 Choice = Callable[[Sequence[Entry]], Sequence[Entry]]
 
 _INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
 _TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date"})
-#: Kinds whose values Python compares as SQL does, and of which equal ones are the same in every function.
+#: The type kinds that Python compares as SQL does, and whose equal values behave alike in every function.
 _PLAIN: Final = _INTEGERS | _TIMES | {"text", "boolean"}
 _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "op_=": operator.eq,
@@ -48,18 +47,21 @@ _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "op_>=": operator.ge,
 }
 _MIRRORED: Final = {"op_=": "op_=", "op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<="}
-#: What is true where the comparison is false.
+#: The negation of each comparison.
 _OPPOSITE: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
-#: Functions of one changing argument (its place) that never fall while it rises, whatever the constants beside it.
+#: Functions that are non-decreasing in one argument when the others are constant, with the index of that argument.
 _MONOTONE: Final = {"date_trunc": -1, "date_bin": 1, "floor": 0, "ceil": 0, "ceiling": 0, "extract_year": 0}
-#: For a value that only the running statement has.
+#: A placeholder context for evaluating expressions when no statement is running.
 _NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
 
 
 def remaining_partitions(
     state: ClusterState, table: TableDefinition, scan: Scan, context: StatementContext | None = None
 ) -> list[str]:
-    """The uuids of the partitions that the scan has to read, closed ones aside. Raises OperationOnInaccessibleRelation."""
+    """Return the uuids of the open partitions that may hold rows matching the scan's filter.
+
+    Raises OperationOnInaccessibleRelation if a table block forbids reading one of them.
+    """
     entries = _entries(state, scan.table_uuid, scan.partition_columns)
     choice = None if scan.filter is None else _Reader(scan, context).choice(scan.filter)
     found = []
@@ -73,7 +75,9 @@ def remaining_partitions(
 
 
 def names_partitions_only(scan: Scan) -> bool:
-    """Whether the filter is true for all rows of a partition or for none."""
+    """Return True if the scan's filter is deterministic and reads only partition columns, so it matches whole
+    partitions.
+    """
     if scan.filter is None:
         return True
     named = {part.id for part in subexpressions(scan.filter) if isinstance(part, Column)}
@@ -81,7 +85,10 @@ def names_partitions_only(scan: Scan) -> bool:
 
 
 def whole_partitions(state: ClusterState, scan: Scan, context: StatementContext) -> list[str]:
-    """The partitions of which the filter means every row, if it :func:`names_partitions_only`. Raises its errors."""
+    """Return the uuids of the partitions in which the filter matches every row.
+
+    The scan must satisfy :func:`filters_whole_partitions`. Errors of the filter are raised.
+    """
     by_id, found = _places(scan), []
     for entry in _entries(state, scan.table_uuid, scan.partition_columns):
         row = {column_id: entry[place] for column_id, place in by_id.items()}
@@ -93,7 +100,10 @@ def whole_partitions(state: ClusterState, scan: Scan, context: StatementContext)
 def partitions_before(
     state: ClusterState, table_uuid: str, columns: Sequence[PartitionColumn], time: ColumnDefinition, bound_ms: int
 ) -> list[str] | None:
-    """The partitions in which every row's time is before the bound; None if their values do not tell the time."""
+    """Return the uuids of the partitions in which every row's ``time`` column is before ``bound_ms``.
+
+    Returns None if the partition values imply nothing about that column.
+    """
     bounds = {}
     for place, column in enumerate(columns):
         generated = column.generated
@@ -112,15 +122,16 @@ def partitions_before(
 
 
 def _places(scan: Scan) -> dict[int, int]:
-    """The columns of the statement that are PARTITIONED BY columns, by id, and which."""
+    """Map the id of each partition column that the scan reads to its index among the PARTITIONED BY columns."""
     places = {column.source: place for place, column in enumerate(scan.partition_columns)}
     return {column.id: places[column.source] for column in scan.columns if column.source in places}
 
 
 def _entries(state: ClusterState, table_uuid: str, columns: Sequence[PartitionColumn]) -> Sequence[Entry]:
+    """Return the table's partitions as tuples of their values and their uuid."""
     partitions = partitions_of(state, table_uuid)
     if partitions.by_values and not partitions.entries:
-        # Made by the first who asks; the types of the columns never change.
+        # Built on first use and cached. The types of partition columns never change.
         kinds = [column.type for column in columns]
         partitions.entries[:] = [
             (*(value_of_text(text, kind) for text, kind in zip(texts, kinds, strict=True)), uuid)
@@ -130,7 +141,7 @@ def _entries(state: ClusterState, table_uuid: str, columns: Sequence[PartitionCo
 
 
 class _Reader:
-    """Takes one filter apart."""
+    """Translates the filter of one scan into a pruner of partitions."""
 
     def __init__(self, scan: Scan, context: StatementContext | None) -> None:
         self._context = context
@@ -139,7 +150,9 @@ class _Reader:
         self._places = _places(scan)
 
     def choice(self, expression: Expression) -> Choice | None:
-        """What must hold of a partition's values if the expression is to be true for one of its rows; None: nothing is known."""
+        """Return a pruner that keeps the partitions in which the expression may be true, or None if it
+        rules out none.
+        """
         match expression:
             case Call(function="op_and", arguments=parts):
                 return _all(map(self.choice, parts))
@@ -167,7 +180,9 @@ class _Reader:
                 return self._evaluated(expression)
 
     def _negated(self, expression: Expression) -> Choice | None:
-        """What must hold if the expression is to be false."""
+        """Return a pruner that keeps the partitions in which the expression may be false, or None if it
+        rules out none.
+        """
         match expression:
             case Call(function="op_and", arguments=parts):
                 return _any(map(self._negated, parts))
@@ -181,7 +196,7 @@ class _Reader:
                 return self._evaluated(Call("op_not", (expression,), BOOLEAN))
 
     def _compared(self, function: str, one: Expression, other: Expression) -> Choice | None:
-        """``column <function> constant``."""
+        """Return a pruner for ``column <function> constant``, or None if the operands are not of that form."""
         column = _bare(one)
         known = None if column is None or not _is_like(column, one, other) else self._value(other)
         if column is None or known is None:
@@ -193,7 +208,9 @@ class _Reader:
         return self._implied(function, column, known[0])
 
     def _implied(self, function: str, column: Column, value: Any) -> Choice | None:
-        """What a comparison of a column says of the partition columns that are generated from it."""
+        """Return the pruner that a comparison of a column implies for the partition columns generated
+        from it, or None.
+        """
         choices: list[Choice | None] = []
         for place, partition in enumerate(self._columns):
             generated = partition.generated
@@ -203,7 +220,7 @@ class _Reader:
                 image = _image(generated, value)
                 choices.append(None if image is None else _equal_to(place, image[0]))
             elif _is_monotone(generated):
-                # A bound that is not met itself may share its partition with values that are.
+                # Even a strict bound may share its partition with matching values, so the comparison is inclusive.
                 is_lower = function in ("op_>", "op_>=")
                 bound = _partition_bound(generated, value, is_lower=is_lower)
                 if bound is not None:
@@ -211,7 +228,10 @@ class _Reader:
         return _all(choices)
 
     def _among(self, operand: Expression, items: Sequence[Sequence[Any] | None]) -> Choice | None:
-        """``column IN (constants)``; an item of None is not known."""
+        """Return a pruner for ``column IN (constants)``, or None.
+
+        Each item is a 1-tuple, or None if its value is unknown.
+        """
         column = _bare(operand)
         if column is None or not _is_like(column, operand, operand) or None in items:
             return None
@@ -222,7 +242,9 @@ class _Reader:
         return _any(self._implied("op_=", column, value) for value in wanted)
 
     def _evaluated(self, expression: Expression) -> Choice | None:
-        """The expression for the partition's values, if it names no other columns."""
+        """Return a pruner that evaluates the expression for each partition, or None unless it reads only partition
+        columns.
+        """
         named = {part.id for part in subexpressions(expression) if isinstance(part, Column)}
         if not named or not named <= self._places.keys() or not self._is_computable(expression):
             return None
@@ -233,12 +255,12 @@ class _Reader:
             try:
                 return evaluated(expression, {key: entry[place] for key, place in places.items()}, context) is True
             except CrateError:
-                return True  # An error is for the rows that meet it.
+                return True  # Keep the partition, so that the error is raised only if it has rows.
 
         return lambda entries: [entry for entry in entries if may_be_true(entry)]
 
     def _value(self, expression: Expression) -> tuple[Any] | None:
-        """The value of an expression without columns, as a tuple of it; None if it is not known here."""
+        """Return the value of a constant expression in a 1-tuple, or None if it cannot be computed yet or raises."""
         if isinstance(expression, Literal):
             return (expression.value,)
         if has_columns(expression) or not self._is_computable(expression):
@@ -249,12 +271,13 @@ class _Reader:
             return None
 
     def _is_computable(self, expression: Expression) -> bool:
+        """Return True if the expression may be evaluated now, given whether a statement is running."""
         if self._context is None:
             return is_foldable(expression)
         return not is_volatile(expression) and not has_effect(expression)
 
     def _is_made_of(self, generated: Expression, column: Column) -> bool:
-        """Whether the expression has one value for each value of the column."""
+        """Return True if the generated expression is a deterministic function of this column alone."""
         named = {f"c{part.id}" for part in subexpressions(generated) if isinstance(part, Column)}
         return named == {self._sources.get(column.id)} and is_foldable(generated)
 
@@ -269,9 +292,10 @@ def _image(generated: Expression, value: Any) -> tuple[Any] | None:
 
 
 def _partition_bound(generated: Expression, value: Any, *, is_lower: bool) -> Any:
-    """Return the least partition value of the rows from ``value`` on, or the greatest of those up to it; None if unknown.
+    """Return the least partition value of the rows from ``value`` on, or the greatest of those up to it; None if
+    unknown.
 
-    ``date_trunc`` in a time zone falls when clocks are put back over midnight or over a full hour. Near a change of the
+    ``date_trunc`` in a time zone decreases when clocks go back over midnight or over a full hour. Near a change of the
     zone's offset the bound therefore also covers the rows within twice that change.
     """
     margin_ms = 2 * max((offset_change_ms(zone, value) for zone in _zones(generated)), default=0)
@@ -281,6 +305,7 @@ def _partition_bound(generated: Expression, value: Any, *, is_lower: bool) -> An
 
 
 def _zones(generated: Expression) -> Iterator[str]:
+    """Yield the time zones that the date_trunc calls in an expression use."""
     for part in subexpressions(generated):
         if isinstance(part, Call) and part.function == "date_trunc" and len(part.arguments) == 3:
             zone = _image(part.arguments[1], None)
@@ -289,7 +314,7 @@ def _zones(generated: Expression) -> Iterator[str]:
 
 
 def _all(choices: Iterable[Choice | None]) -> Choice | None:
-    """What all that are known leave."""
+    """Combine pruners with AND, ignoring those that are None. Return None if all are."""
     known = [choice for choice in choices if choice is not None]
     if len(known) < 2:
         return known[0] if known else None
@@ -297,7 +322,7 @@ def _all(choices: Iterable[Choice | None]) -> Choice | None:
 
 
 def _any(choices: Iterable[Choice | None]) -> Choice | None:
-    """What one of them leaves, if all are known."""
+    """Combine pruners with OR. Return None if any of them is None."""
     found = list(choices)
     known = [choice for choice in found if choice is not None]
     if len(known) < len(found):
@@ -315,16 +340,19 @@ def _none(_entries: Sequence[Entry]) -> Sequence[Entry]:
 
 
 def _compared_with(place: int, compare: Callable[[Any, Any], bool], bound: Any) -> Choice:
+    """Return a pruner that keeps the partitions whose value at the index is non-NULL and satisfies ``compare(value,
+    bound)``.
+    """
     return lambda entries: [e for e in entries if (value := e[place]) is not None and compare(value, bound)]
 
 
 def _equal_to(place: int, image: Any) -> Choice:
-    """The generated column is exactly this, or NULL if this is."""
+    """Return a pruner that keeps the partitions whose value at the index equals the given one. NULL matches NULL."""
     return lambda entries: [entry for entry in entries if entry[place] == image]
 
 
 def _bare(expression: Expression) -> Column | None:
-    """The column, also as another type that has the same numbers."""
+    """Return the column inside any casts that keep its numeric value, or None if the expression is something else."""
     while isinstance(expression, Cast) and not expression.is_try:
         kinds = {expression.type.kind, expression.argument.type.kind}
         if not (kinds <= _INTEGERS or kinds <= _TIMES - {"date"}):
@@ -334,7 +362,7 @@ def _bare(expression: Expression) -> Column | None:
 
 
 def _is_like(column: Column, one: Expression, other: Expression) -> bool:
-    """Whether both sides have values of the column's kind, as they stand."""
+    """Return True if both operands can be compared with the column's values in Python without a conversion."""
     kinds = {column.type.kind, one.type.kind, other.type.kind}
     return column.type.length is None and (
         kinds <= _INTEGERS or kinds <= _TIMES or (len(kinds) == 1 and kinds <= _PLAIN)
@@ -342,7 +370,7 @@ def _is_like(column: Column, one: Expression, other: Expression) -> bool:
 
 
 def _is_monotone(generated: Expression) -> bool:
-    """Whether the value of a column of plain kind never falls when the column's rises, and is NULL only with it.
+    """Return True if the expression is non-decreasing in its column, and NULL only where the column is.
 
     Changes of a time zone's offset are the exception, which :func:`_partition_bound` allows for.
     """
@@ -362,7 +390,9 @@ def _is_monotone(generated: Expression) -> bool:
 
 
 def depends_on_statement(scan: Scan) -> bool:
-    """Whether the running statement may know more of its partitions than the compiler did."""
+    """Return True if pruning at run time may remove more partitions, because the filter has values unknown at compile
+    time.
+    """
     return (
         bool(scan.partition_columns)
         and scan.filter is not None

@@ -1,7 +1,9 @@
-"""Regular expressions over whole arrays by Arrow's RE2, where the pattern is the same in all rows and means there what it means to us.
+"""Matches regular expressions against whole arrays with Arrow's RE2, if the pattern is constant and means the same
+there.
 
-Ours are those of the ``regex`` package. RE2 has no look-around and no references; its ``\\d``, ``\\w``, ``\\s`` and ``\\b`` know ASCII only, and its
-``$`` does not match before a last line break. Rows for which that could matter are left to the row function. Source: RE2's "Syntax".
+Our dialect is that of the ``regex`` package. RE2 has no look-around and no backreferences, its digit, word, space and
+word-boundary classes are ASCII-only, and its ``$`` does not match before a final newline. Rows where that could matter
+are left to the row function. Source: RE2's "Syntax".
 """
 
 from __future__ import annotations
@@ -27,36 +29,38 @@ _BLANK: Final = ord(" ")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _KNOWN_ESCAPES: Final = re.compile(r"[dDwWsSbBAntrfx]|[ -/:-@\[-`{-~]")
 _CLASS: Final = re.compile(r"\[\^?\]?[^\]]*\]")
-#: In a class: classes by name, operations on sets, a range that begins or ends with an escape.
+#: Character class syntax that RE2 may read differently: named classes, set operations, a range with an escape at an
+#: end.
 _ODD_CLASS: Final = re.compile(r".\[|&&|--|~~|\|\||\0-.|[^\[^]-\0")
-#: Outside of classes: other groups than plain ones, possessive quantifiers, braces that are no count.
+#: Syntax outside classes that is not sent to RE2: special groups, possessive quantifiers, braces that are not a count.
 _NOT_RE2: Final = re.compile(r"\(\?(?!:|i:)|[*+?}]\+|\{(?!\d+(,\d*)?\})")
 _LEADING_FLAGS: Final = re.compile(r"\(\?([ism]+)\)")
 _MAY_SKIP: Final = re.compile(r"[*^$]|(?<!\()\?|\{0|[(:|][|)]")
 _JAVA_GROUP: Final = re.compile(r"\$(\d)(?!\d)")
-#: The Turkish letters I, of which RE2 knows no other case.
+#: The Turkish dotted and dotless I, which RE2 does not case-fold.
 _ODD_CASES: Final = "\u0130\u0131"
 _BEYOND_ASCII: Final = r"\x0b\x1c-\x1f\x{80}-\x{10ffff}"
 
 
 @dataclass(frozen=True, slots=True)
 class _Pattern:
-    """For RE2."""
+    """A pattern translated for RE2, with the properties that decide which kernels may use it."""
 
     source: str
     groups: int
-    #: The inside of a class of the characters that RE2 may judge in another way.
+    #: The body of a character class that matches the characters which RE2 may treat differently.
     odd_characters: str
     may_be_empty: bool
     #: Whether a match may depend on the text around it, other than by an anchor at an end of the whole pattern.
     looks_around: bool
     is_anchored: bool
-    #: Whether it may repeat a group that matches nothing: RE2 then finds a match, too, but another one.
+    #: Whether it may repeat a group that matches the empty string. RE2 then also finds a match, but a different one.
     may_idle: bool
 
     def odd_rows(self, texts: pa.Array) -> np.ndarray:
+        """Return a mask of the strings that contain a character which RE2 may treat differently."""
         data = np.frombuffer(texts.buffers()[2] or b"", np.int8)
-        # As signed bytes, all but printable ASCII are below the blank.
+        # As signed bytes, control characters and non-ASCII bytes are all less than a space.
         if not self.odd_characters or data.min(initial=_BLANK) >= _BLANK:
             return np.zeros(len(texts), bool)
         return flags(pc.match_substring_regex(texts, f"[{self.odd_characters}]"))
@@ -64,12 +68,13 @@ class _Pattern:
 
 @functools.lru_cache(maxsize=_PATTERNS_CACHED)
 def _for_re2(pattern: str | None, *, ignores_case: bool = False) -> _Pattern | None:
+    """Translate a pattern for RE2, or return None if RE2 does not support it or may read it differently."""
     if pattern is None or len(pattern) > limits.REGEX_PATTERN_CHARS_MAX:
         return None
     letters = {"i"} if ignores_case else set()
     if leading := _LEADING_FLAGS.match(pattern):
         pattern, letters = pattern[leading.end() :], letters.union(leading[1])
-    # In the bare pattern every class is one plain character, and every escape a NUL.
+    # In the bare pattern each class is replaced by one ordinary character, and each escape by a NUL.
     escapes, unescaped = set(_ESCAPE.findall(pattern)), _ESCAPE.sub("\0", pattern)
     bare = _CLASS.sub("_", unescaped)
     if not all(map(_KNOWN_ESCAPES.fullmatch, escapes)) or _NOT_RE2.search(bare) or set(pattern) & set(_ODD_CASES):
@@ -79,7 +84,7 @@ def _for_re2(pattern: str | None, *, ignores_case: bool = False) -> _Pattern | N
     source = f"(?{''.join(sorted(letters))}:{pattern})"
     unbounded = _ESCAPE.sub(lambda escape: "(?:)" if escape[1] in "bB" else escape[0], source)
     try:
-        # RE2 first: it refuses at once what would repeat a million times.
+        # Try RE2 first: it immediately rejects a pattern that would expand to a million repetitions.
         _, may_be_empty = (pc.match_substring_regex(pa.array([""]), one)[0].as_py() for one in (source, unbounded))
         groups = compile_bounded(pattern)[0].groups
     except (pa.ArrowInvalid, regex.error):
@@ -95,7 +100,7 @@ def _for_re2(pattern: str | None, *, ignores_case: bool = False) -> _Pattern | N
 
 
 def _taken_apart(bare: str) -> tuple[str, list[str]]:
-    """What stands outside of all groups, and the groups that are repeated."""
+    """Split a simplified pattern into the text outside all groups and the list of groups that are repeated."""
     outside, repeated, starts = "", [], []
     for place, character in enumerate(bare):
         if character == "(":
@@ -109,7 +114,10 @@ def _taken_apart(bare: str) -> tuple[str, list[str]]:
 
 
 def matching(*, ignores_case: bool) -> Callable[[Any, Any], Partly | None]:
-    """``~`` and ``~*``: the whole text must match. Only in the first a dot is a line break, too."""
+    """Return the kernel for ``~`` or ``~*``, which match the whole string.
+
+    Only for ``~`` does a dot match a newline.
+    """
 
     def kernel(texts: pa.Array, patterns: pa.Array) -> Partly | None:
         pattern, given = _for_re2(only_value(patterns), ignores_case=ignores_case), plain_texts(texts)
@@ -122,7 +130,7 @@ def matching(*, ignores_case: bool) -> Callable[[Any, Any], Partly | None]:
 
 
 def matched_one(given: str, pattern: str, *, ignores_case: bool) -> bool | None:
-    """The same for one text; None if RE2 cannot tell."""
+    """Match one whole string against a pattern with RE2. Return None if RE2's answer might differ from ours."""
     found = matching(ignores_case=ignores_case)(pa.array([given], pa.string()), pa.array([pattern], pa.string()))
     return None if found is None or found.is_left[0] else bool(found.values[0].as_py())
 
@@ -130,7 +138,11 @@ def matched_one(given: str, pattern: str, *, ignores_case: bool) -> bool | None:
 def replaced_matches(
     texts: pa.Array, patterns: pa.Array, replacements: pa.Array, options: pa.Array | None = None
 ) -> Partly | None:
-    """``regexp_replace``. Arrow replaces a first match without the text around it, and RE2 takes no empty match right behind another."""
+    """Apply ``regexp_replace`` to an array, or return None if RE2's result might differ from ours.
+
+    Arrow replaces a first match without seeing the text around it, and RE2 skips an empty match right after another
+    match.
+    """
     new, letters = only_value(replacements), "" if options is None else only_value(options)
     if new is None or letters is None or set(letters) - set("gi") or "\\" in new:
         return None
@@ -149,7 +161,10 @@ def replaced_matches(
 
 
 def counted_matches(texts: pa.Array, patterns: pa.Array) -> Partly | None:
-    """``regexp_count``. Arrow looks for each match in the rest of the text, as if that were all."""
+    """Apply ``regexp_count`` to an array, or return None if RE2's result might differ from ours.
+
+    Arrow searches for each match in the rest of the string as if that were the whole string.
+    """
     pattern, given = _for_re2(only_value(patterns)), plain_texts(texts)
     if pattern is None or pattern.may_idle or pattern.may_be_empty or pattern.looks_around or pattern.is_anchored:
         return None
@@ -157,7 +172,10 @@ def counted_matches(texts: pa.Array, patterns: pa.Array) -> Partly | None:
 
 
 def first_groups(texts: pa.Array, patterns: pa.Array) -> Partly | None:
-    """``substring(text FROM pattern)``. An empty group is left: it is NULL if it took no part in the match."""
+    """Apply ``substring(text FROM pattern)`` to an array, or return None if RE2's result might differ from ours.
+
+    Empty results are marked for fallback, because a group that took no part in the match must give NULL.
+    """
     pattern, given = _for_re2(only_value(patterns)), plain_texts(texts)
     if pattern is None or pattern.may_idle:
         return None

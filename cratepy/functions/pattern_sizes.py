@@ -19,12 +19,12 @@ from cratepy.functions.result_sizes import check_result
 #: The package's type stubs do not describe its parser.
 _PARSER: Final[Any] = _regex_core
 _Pattern = TypeVar("_Pattern")
-#: What compiling takes for one item of a pattern.
+#: The memory that compiling takes for one item of a pattern.
 ITEM_BYTES: Final = 400
 
 
 class PatternCache(Generic[_Pattern]):
-    """Keeps compiled patterns until they have too many items together, and then starts again."""
+    """A cache of compiled patterns that is cleared when their total number of items exceeds the limit."""
 
     def __init__(self) -> None:
         self._patterns: dict[Hashable, _Pattern] = {}
@@ -32,7 +32,7 @@ class PatternCache(Generic[_Pattern]):
         self.get: Callable[[Hashable], _Pattern | None] = self._patterns.get
 
     def add(self, key: Hashable, pattern: _Pattern, items: int) -> _Pattern:
-        """Keep the pattern and return it."""
+        """Cache the pattern and return it."""
         if self._items > limits.PATTERN_CACHE_ITEMS_MAX:
             self._patterns.clear()
             self._items = 0
@@ -56,7 +56,9 @@ def compile_bounded(pattern: str, options: int = 0) -> tuple[regex.Pattern[str],
 
 
 def _parse(pattern: str, options: int) -> Any:
-    """Parse as ``regex.compile`` does: a flag that holds for the whole pattern makes it start again."""
+    """Parse a pattern into the ``regex`` package's syntax tree, restarting after a global flag as ``regex.compile``
+    does.
+    """
     while True:
         source = _PARSER.Source(pattern)
         info = _PARSER.Info(options, source.char_type, {})
@@ -71,6 +73,7 @@ def _parse(pattern: str, options: int) -> Any:
 
 
 def _count_items(node: Any) -> int:
+    """Count the nodes that a syntax tree has once its minimum repetitions are expanded."""
     if isinstance(node, list | tuple):
         return sum(map(_count_items, node))
     if not isinstance(node, _PARSER.RegexBase):

@@ -1,15 +1,16 @@
-"""Pattern matching: LIKE, ILIKE, regular expressions, and the regexp functions.
+"""Implements LIKE, ILIKE, the regular expression operators and the regexp functions.
 
-Canonical names: ``op_like op_ilike`` (2 arguments, or 3 with the escape character), ``op_~ op_~*`` (the pattern must
-match the whole text, as in CrateDB), and ``op_any_like op_any_ilike op_any_not_like op_any_not_ilike`` with their
-``op_all_`` forms over an array of patterns. NOT forms of the binary operators are ``op_not`` of them.
+The canonical names are ``op_like`` and ``op_ilike`` (2 arguments, or 3 with the escape character), ``op_~`` and
+``op_~*`` (which must match the whole string, as in CrateDB), and ``op_any_like op_any_ilike op_any_not_like
+op_any_not_ilike`` with their ``op_all_`` forms for an array of patterns. The NOT form of a binary operator is
+``op_not`` applied to it.
 
-Backtracking may take exponential time, so a match has a limit (``limits.REGEX_S``), lets other threads run when it is
-not done at once, and is never computed while a statement is compiled (``is_costly``). LIKE takes
-the length of the text times the length of the pattern at most, and has the same limit if that is much.
+Backtracking can take exponential time. A match therefore has a time limit (``limits.REGEX_S``), releases the GIL if it
+does not finish quickly, and is never evaluated at compile time (``is_costly``). LIKE takes at most the length of the
+string times the length of the pattern, and gets the same limit if that product is large.
 
-Source: CrateDB's LikeOperators, RegexpMatchOperator, regexp functions (Java regular expressions; the ``regex`` package's
-differ in ``\\Q…\\E``, which is refused as an invalid pattern here).
+The behaviour follows CrateDB's LikeOperators, RegexpMatchOperator and regexp functions, which use Java's regular
+expressions. The ``regex`` package lacks Java's Q…E quoting escapes, so such a pattern is rejected as invalid.
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ _PATTERNS_CACHED: Final = 512
 _LIKE_TESTS_MAX: Final = 64
 _QUANTIFIED_LIKE: Final = re.compile("op_(?:any|all)_(not_)?(i?like)")
 _REPLACEMENT_CACHED_CHARS: Final = 1_024
-#: Steps of LIKE that may run without a time limit while they hold the interpreter's lock: some ten milliseconds.
+#: Steps that LIKE may take without a time limit while holding the GIL: about ten milliseconds.
 _LIKE_STEPS_MAX: Final = 4_000_000
-#: What a match object takes, and what the matcher remembers for each repetition of a group.
+#: The memory of a match object, and the memory that the matcher keeps for each repetition of a group.
 _MATCH_BYTES: Final = 400
 _REPETITION_BYTES: Final = 200
 _REPEATED_GROUP: Final = re.compile(r"\)[\s*+{]")
@@ -51,7 +52,7 @@ _expressions: Final[PatternCache[regex.Pattern[str]]] = PatternCache()
 
 
 def like_pattern(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern[str]:
-    """LIKE as a compiled expression. Raises SQLParseError for a pattern that ends in its escape character."""
+    """Compile a LIKE pattern to a regular expression. Raise SQLParseError if it ends in its escape character."""
     key = (pattern, escape, ignores_case)
     if (known := _like_patterns.get(key)) is not None:
         return known
@@ -59,7 +60,7 @@ def like_pattern(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern
         raise SQLParseError("ESCAPE must be a single character")
     _check_length("Pattern", pattern, limits.LIKE_PATTERN_CHARS_MAX)
     check_result("a pattern of LIKE", 0, work_bytes=ITEM_BYTES * len(pattern))
-    runs: list[list[str]] = [[]]  # of what stands between two %
+    runs: list[list[str]] = [[]]  # the pieces between % signs
     position = 0
     while position < len(pattern):
         character = pattern[position]
@@ -75,15 +76,17 @@ def like_pattern(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern
         position += 1
     first, *rest = map("".join, runs)
     if rest:
-        # The first place where a run fits is as good as any later one, so it need not be tried again.
+        # The first position where a piece matches is as good as any later one, so there is no need to backtrack.
         first += "".join([f"(?>.*?{run})" for run in rest[:-1] if run]) + f".*{rest[-1]}"
     expression = re.compile(first, re.DOTALL | (re.IGNORECASE if ignores_case else 0))
     if len(pattern) > limits.LARGE_VALUE_BYTES:
-        re.purge()  # The module would keep 512 patterns, whatever their size.
+        re.purge()  # The re module would cache 512 patterns, whatever their size.
     return _like_patterns.add(key, expression, len(pattern))
 
 
 def _like(ignores_case: bool) -> Callable[..., bool]:
+    """Return the row function for LIKE or, with ``ignores_case``, ILIKE."""
+
     def like(text: str, pattern: str, escape: str = "\\") -> bool:
         expression = like_pattern(pattern, escape, ignores_case=ignores_case)
         if len(text) * len(pattern) <= _LIKE_STEPS_MAX or "%" not in pattern[:-1]:
@@ -107,7 +110,10 @@ _JAVA_FLAGS: Final = {
 
 
 def compiled(pattern: str, flags: str = "") -> regex.Pattern[str]:
-    """A regular expression with flags as letters; ``g`` means all matches and is read elsewhere."""
+    """Compile a regular expression with flags given as letters. Raise SQLParseError if it is invalid or too long.
+
+    The flag ``g`` (all matches) is ignored here, because the callers handle it.
+    """
     _check_length("Regular expression", pattern, limits.REGEX_PATTERN_CHARS_MAX)
     return _compile(pattern, flags)
 
@@ -137,7 +143,10 @@ _T = TypeVar("_T")
 
 
 def _limited(match: Callable[[float, bool], _T], pattern: str, text: str) -> _T:
-    """What ``match(seconds, is_concurrent)`` gives. Raises SQLParseError if it takes too long."""
+    """Call ``match(seconds, is_concurrent)`` under the regex time limit and return its result.
+
+    Raises SQLParseError if it runs out of time or memory.
+    """
     seconds = limits.REGEX_S + limits.REGEX_CHARACTER_S * len(text)
     if len(text) >= limits.LARGE_VALUE_BYTES and _REPEATED_GROUP.search(pattern):
         check_result("a regular expression", 0, work_bytes=_REPETITION_BYTES * len(text))
@@ -152,12 +161,13 @@ def _limited(match: Callable[[float, bool], _T], pattern: str, text: str) -> _T:
 
 
 def _fits(pattern: str, flags: str, text: str) -> bool:
+    """Return True if the regular expression matches the whole string."""
     expression = compiled(pattern, flags)
     return _limited(lambda s, c: expression.fullmatch(text, timeout=s, concurrent=c) is not None, pattern, text)
 
 
 def _found(pattern: str, flags: str, text: str, start: int = 0, *, count: int | None = None) -> list[regex.Match[str]]:
-    """The first ``count`` matches in order; None: all."""
+    """Return the first ``count`` matches from position ``start``, or all matches if ``count`` is None."""
     expression = compiled(pattern, flags)
 
     def find(seconds: float, is_concurrent: bool) -> list[regex.Match[str]]:
@@ -172,7 +182,8 @@ def _found(pattern: str, flags: str, text: str, start: int = 0, *, count: int | 
     return _limited(find, pattern, text)
 
 
-#: A repeated group that repeats something itself: Python's matcher may need exponential time, RE2 never does.
+#: Matches a repeated group that contains a repetition. Python's matcher may take exponential time on it; RE2 never
+#: does.
 _NESTED_REPETITION: Final = re.compile(r"[*+}][^()]*\)[*+{]")
 
 
@@ -192,19 +203,22 @@ def _matches_ignoring_case(text: str, pattern: str) -> bool:
     return _fits(pattern, "i", text)
 
 
-#: A character that stands for itself, a group by its number or by its name; or the start of one of them.
+#: In a replacement string: an escaped character, a group reference by number or name, or an incomplete one of these.
 _REFERENCE: Final = re.compile(r"\\(.)|\$(\d+)|\$\{([A-Za-z][A-Za-z0-9]*)\}|[\\$]", re.DOTALL)
 
 
 def _replacement(expression: regex.Pattern[str], written: str) -> tuple[str | tuple[int | str], ...]:
-    """Texts, and groups as tuples of one; short ones are remembered. Raises SQLParseError."""
+    """Return a replacement string parsed into literal strings and 1-tuples of group references, caching short ones."""
     return (_short_replacement if len(written) <= _REPLACEMENT_CACHED_CHARS else _parsed_replacement)(
         expression, written
     )
 
 
 def _parsed_replacement(expression: regex.Pattern[str], written: str) -> tuple[str | tuple[int | str], ...]:
-    """Texts, and groups as tuples of one. Raises SQLParseError, with Java's words for what is no reference."""
+    """Parse a replacement string into literal strings and 1-tuples that hold a group number or name.
+
+    Raises SQLParseError, with Java's message, for an invalid reference.
+    """
     parts: list[str | tuple[int | str]] = []
     end = 0
     for found in _REFERENCE.finditer(written):
@@ -218,7 +232,7 @@ def _parsed_replacement(expression: regex.Pattern[str], written: str) -> tuple[s
                 raise SQLParseError(f"No group with name {{{name}}}")
             parts.append((name,))
         elif digits is not None:
-            # As many digits as still name a group; the others are text.
+            # Take as many digits as still name a group. The rest are literal text.
             count = max((n for n in range(1, len(digits) + 1) if int(digits[:n]) <= expression.groups), default=0)
             if not count:
                 raise SQLParseError(f"No group {digits[0]}")
@@ -234,14 +248,17 @@ _short_replacement = functools.lru_cache(maxsize=_PATTERNS_CACHED)(_parsed_repla
 
 
 def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> str:
-    """The text with the first match replaced, with flag ``g`` all. Raises SQLParseError."""
+    """Replace the first match in the string, or all matches with flag ``g``.
+
+    Raise SQLParseError for an invalid argument.
+    """
     expression = compiled(pattern, flags)
     parts: tuple[str | tuple[int | str], ...] | None = None
     taken = checked = replaced = 0
 
     def expanded(match: regex.Match[str]) -> str:
         nonlocal parts, taken, checked, replaced
-        if parts is None:  # a wrong one is an error only if something is replaced
+        if parts is None:  # an invalid replacement is an error only if something matches
             parts = _replacement(expression, written)
         taken += sum(
             len(part) if isinstance(part, str) else match.end(part[0]) - match.start(part[0]) for part in parts
@@ -282,7 +299,9 @@ def _regexp_instr(
 
 
 def regexp_matches(text: str, pattern: str, flags: str = "") -> list[list[str | None]]:
-    """Rows of the table function: the groups of each match, or the whole match if the pattern has no groups."""
+    """Return the rows of the ``regexp_matches`` table function: each match's groups, or the whole match
+    if it has none.
+    """
     found = _found(pattern, flags, text, count=None if "g" in flags else 1)
     # Groups inside of look-arounds may overlap, so the rows can hold far more than the text.
     size = sum(end - start for match in found for start, end in match.regs[bool(match.re.groups) :])
@@ -291,6 +310,7 @@ def regexp_matches(text: str, pattern: str, flags: str = "") -> list[list[str | 
 
 
 def _either_like(ignores_case: bool) -> Callable[..., bool]:
+    """Return a LIKE function that is true if either argument matches the other as a pattern."""
     like = _like(ignores_case)
     return lambda left, right: like(left, right) or like(right, left)
 
@@ -298,13 +318,17 @@ def _either_like(ignores_case: bool) -> Callable[..., bool]:
 def _quantified_like(
     quantifier: Callable[..., bool | None], like: Callable[..., bool], *, negated: bool
 ) -> Callable[[Any, Any], bool | None]:
+    """Return the row function for ``[NOT] LIKE ANY`` or ``ALL`` over an array of patterns."""
     return lambda text, patterns: (
         None if patterns is None else quantifier(lambda t, p: like(t, p) != negated, text, patterns)
     )
 
 
 def like_tests(call: Call) -> list[Call] | None:
-    """``column LIKE ANY (['a%', 'b%'])`` and its kin as one test for each pattern; None for any other call."""
+    """Expand a call such as ``column LIKE ANY (['a%', 'b%'])`` into one test per pattern.
+
+    Return None for other calls.
+    """
     match _QUANTIFIED_LIKE.fullmatch(call.function), call.arguments:
         case re.Match() as name, (Column() as column, Literal(list() as patterns)) if (
             0 < len(patterns) <= _LIKE_TESTS_MAX
@@ -324,7 +348,11 @@ def _like_sql(operator: str) -> Callable[[tuple[DataType, ...], DataType], str |
 
 
 def _quantified_declarations() -> tuple[Declaration, ...]:
-    """``_either``: a pattern on any side, for ``'%x%' LIKE ANY(column)``, which CrateDB's documentation has."""
+    """Return the declarations of the ANY and ALL forms of LIKE and ILIKE.
+
+    The ``_either`` forms accept the pattern on either side, for ``'%x%' LIKE ANY(column)`` as in CrateDB's
+    documentation.
+    """
     found: list[Declaration] = []
     for word, quantifier in (("any", any_of), ("all", all_of)):
         for negated in (False, True):

@@ -1,6 +1,7 @@
-"""Functions of ``bytea`` and ``time``, and containment of arrays.
+"""Implements PostgreSQL's functions on ``bytea`` and ``time``, and array containment.
 
-A declaration named ``_<type>_<function>`` takes the place of that function where an argument has the type (:func:`registry.overload`).
+A declaration named ``_<type>_<function>`` replaces that function when an argument has the type (see
+:func:`cratepy.functions.registry.overload`).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _WRITE: Final[dict[DataType, Callable[[Any], str]]] = {
 
 
 def _declared(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
-    """``compute`` takes and gives ``bytea`` as bytes, and ``time`` as microseconds."""
+    """Declare a function whose ``compute`` takes and returns ``bytea`` as bytes and ``time`` as microseconds."""
 
     def row_of(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         def row(*values: Any) -> Any:
@@ -57,6 +58,7 @@ def _encoded(data: bytes, name: str) -> str:
 
 
 def _converted(value: str | bytes, encoding: str) -> str | bytes:
+    """Implement convert_to and convert_from: encode a string to bytes, or decode bytes to a string."""
     codec = encoding.lower().replace("-", "")
     if codec not in ("utf8", "latin1"):
         raise BadRequest(f"Encoding '{encoding}' is not supported: UTF8 and LATIN1 are")
@@ -67,11 +69,12 @@ def _converted(value: str | bytes, encoding: str) -> str | bytes:
 
 
 def _time_plus(micros: int, other: list[int] | int) -> int:
-    """With an interval a time, with a date a timestamp."""
+    """Add to a time of day either an interval, giving a time in microseconds, or a date, giving a timestamp."""
     return micros + other[2] * 1000 if isinstance(other, list) else other + micros // 1000
 
 
 def _time_minus(micros: int, other: list[int] | int) -> int | list[int]:
+    """Subtract from a time of day either an interval, giving a time, or another time, giving an interval."""
     return micros - other[2] * 1000 if isinstance(other, list) else [0, 0, round((micros - other) / 1000)]
 
 

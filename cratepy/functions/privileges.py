@@ -1,7 +1,8 @@
-"""Who may do what, as PostgreSQL's clients ask: ``has_*_privilege``, ``pg_has_role``, ``regrole``, ``pg_get_userbyid``.
+"""Implements PostgreSQL's privilege inquiry functions: ``has_*_privilege``, ``pg_has_role``, ``regrole`` and
+``pg_get_userbyid``.
 
-In: names or oids of roles and objects, and words for privileges. Out: the answer of the rule that statements are checked by
-(:class:`cratepy.model.roles.Access`). The roles travel with a statement that asks (``StatementContext.catalog``).
+They use the rules that authorize statements (:class:`cratepy.model.roles.Access`). A statement that calls them carries
+the roles in ``StatementContext.catalog``.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from cratepy.model.pg_types import is_procedure
 from cratepy.model.plan import StatementContext
 from cratepy.model.roles import Access, Permission, Role
 
-#: By kind of object: PostgreSQL's privileges and the permission each stands for; None: everybody has it.
+#: For each kind of object, PostgreSQL's privileges and the permission that each maps to. None means every role has it.
 _PRIVILEGES: Final[dict[str, dict[str, Permission | None]]] = {
     "schema": {"create": "DDL", "usage": "DQL"},
     "database": {"connect": None, "create": "DDL", "temp": "DDL", "temporary": "DDL"},
@@ -43,7 +44,7 @@ _PRIVILEGES: Final[dict[str, dict[str, Permission | None]]] = {
     "foreign_data_wrapper": {"usage": "AL"},
 }
 _OF_RELATIONS: Final = frozenset({"table", "column", "any_column", "sequence"})
-#: Everybody at once, for clients that ask for it.
+#: PostgreSQL's pseudo-role for all users.
 _PUBLIC: Final = "public"
 
 
@@ -52,7 +53,7 @@ def _roles(context: StatementContext) -> dict[str, Role]:
 
 
 def _role(context: StatementContext, role: str | int) -> str:
-    """The name of the role that is meant. Raises RoleUnknown."""
+    """Return the name of the role with this name or oid. Raise RoleUnknown if there is none."""
     names = [SUPERUSER, _PUBLIC, *_roles(context)]
     if isinstance(role, str):
         if role not in names:
@@ -65,7 +66,10 @@ def _role(context: StatementContext, role: str | int) -> str:
 
 
 def _has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]:
-    """``object_parts`` name what the privilege is about (a column: its table, too); a role may stand before them."""
+    """Return the row function for ``has_<kind>_privilege([role,] object, privileges)``.
+
+    ``object_parts`` is the number of arguments that identify the object, which is 2 for a table and a column.
+    """
     known = _PRIVILEGES[kind]
 
     def has_privilege(context: StatementContext, *arguments: Any) -> bool:
@@ -81,7 +85,7 @@ def _has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]:
             if word not in known:
                 raise SQLParseError(f"Unrecognized permission: {word}")
             permissions.append(known[word])
-        # What is asked of everybody is asked of the superuser: there are no privileges that everybody has.
+        # ``public`` is treated as the superuser, because privileges cannot be granted to all users.
         access = Access(_roles(context), SUPERUSER if user == _PUBLIC else user)
         if access.is_superuser:
             return True
@@ -108,7 +112,7 @@ def _refuse_unknown_database(database: str | int) -> None:
         raise SQLParseError(f'database with OID "{database}" does not exist')
 
 
-#: A function as it is called, ``abs(integer)``.
+#: A function with its argument types, such as ``abs(integer)``.
 _FUNCTION_CALL: Final = re.compile(r"\s*(?:pg_catalog\.)?([^\s()]+)\s*\(.*\)\s*", re.DOTALL)
 
 
@@ -125,14 +129,14 @@ def _refuse_unknown_function(function: str | int) -> None:
 
 
 def _has_role(context: StatementContext, *arguments: Any) -> bool:
-    """``pg_has_role([user,] role, privilege)``."""
+    """Implement ``pg_has_role([user,] role, privilege)``: return True if the user is a member of the role."""
     *who, role, _ = arguments
     user = _role(context, who[0]) if who else context.user
     return user == SUPERUSER or _role(context, role) in Access(_roles(context), user).roles()
 
 
 def _regrole(context: StatementContext, role: int | str) -> int | str:
-    """The name of a role's oid, or the oid of a name."""
+    """Convert a role name to its oid, or a role oid to its name."""
     if isinstance(role, str):
         return role_oid(_role(context, name_parts(role)[-1]))
     return next((name for name in (SUPERUSER, *_roles(context)) if role_oid(name) == role), str(role))

@@ -1,7 +1,7 @@
-"""What a function takes and gives, as PostgreSQL's clients ask for it (psql's ``\\df``): texts by the function's oid.
+"""Describes a function's arguments and result by its pg_proc oid, for clients such as psql.
 
-In: an oid of pg_proc. Out: ``anyarray, integer``, ``SETOF bigint``; NULL for a number that is no function. A module of its own because
-these functions are about the registry that declares them. A name has one oid, so it is described by its first overload.
+The descriptions look like ``anyarray, integer`` or ``SETOF bigint``, and are NULL for an unknown oid. A name has a
+single oid, so a function is described by its first overload.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cratepy.model.oids import procedure_oid
 from cratepy.model.plan import StatementContext
 from cratepy.model.types import DataType, type_oid
 
-#: PostgreSQL's pseudo types for what may be of any type.
+#: The oids of PostgreSQL's polymorphic pseudo-types.
 _ANY_ELEMENT: Final = 2283
 _ANY_ARRAY: Final = 2277
 _RECORD: Final = 2249
@@ -25,7 +25,7 @@ _SHOWN: Final = {_ANY_ELEMENT: "anyelement", _ANY_ARRAY: "anyarray", _RECORD: "r
 
 
 def pseudo_type_oid(data_type: DataType) -> int:
-    """The oid of a parameter or result; a type variable is PostgreSQL's anyelement or anyarray."""
+    """Return the oid of a parameter or result type. A type variable maps to anyelement or anyarray."""
     element = data_type.element if data_type.kind == "array" else data_type
     if element is not None and element.kind.startswith("$"):
         return _ANY_ELEMENT if data_type.kind != "array" else _ANY_ARRAY
@@ -34,12 +34,14 @@ def pseudo_type_oid(data_type: DataType) -> int:
 
 @functools.cache
 def _by_oid() -> dict[int, tuple[str, Signature]]:
-    from cratepy.functions import registry  # which declares the functions below
+    """Return the kind and the first signature of every built-in function by oid."""
+    from cratepy.functions import registry  # a circular import: it lists this module's declarations
 
     return {procedure_oid(name): (kind, signature) for name, kind, signature in registry.procedures()}
 
 
 def _described(context: StatementContext, oid: int) -> tuple[str, Signature | None]:
+    """Return the kind and the signature of the function with this oid. The signature is None if it is unknown."""
     own = _of_user(context, oid)
     if own is not None:
         return "f", Signature(parameters=own.parameters, result=own.result)
@@ -47,6 +49,7 @@ def _described(context: StatementContext, oid: int) -> tuple[str, Signature | No
 
 
 def _of_user(context: StatementContext, oid: int) -> UserFunction | None:
+    """Return the user-defined function with this oid, or None."""
     objects = () if context.catalog is None else context.catalog.objects
     return next((one for one in objects if isinstance(one, UserFunction) and procedure_oid(one.key) == oid), None)
 

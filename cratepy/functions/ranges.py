@@ -12,7 +12,7 @@ from cratepy.model.types import RANGES, DataType
 
 
 class _Span(NamedTuple):
-    """A range that is not empty, or a single value."""
+    """A non-empty range, or a single value, with its comparable start and end."""
 
     bounds: Bounds
     start: Cut
@@ -20,7 +20,10 @@ class _Span(NamedTuple):
 
 
 def _declared(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
-    """In the types ``R`` is any range and ``E`` its elements. ``compute`` takes spans, None for an empty range, and gives Bounds for a range."""
+    """Declare a function for every range type. In ``types``, ``R`` is the range type and ``E`` its element type.
+
+    ``compute`` takes a :class:`_Span`, or None for an empty range, for each argument. It returns a range as Bounds.
+    """
 
     def row_of(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         of = next(kind for kind in arguments if kind.kind == "range")
@@ -46,6 +49,8 @@ def _element(of: DataType) -> str:
 
 
 def _constructor(of: DataType) -> Declaration:
+    """Declare the constructor function of a range type, such as ``int4range(lower, upper[, bounds])``."""
+
     def row(lower: Any, upper: Any, ends: str | None = "[)") -> str:
         if ends not in ("[)", "[]", "(]", "()"):
             raise BadRequest(f"The bounds of a range are '[)', '[]', '(]' or '()', not {ends!r}")
@@ -56,7 +61,7 @@ def _constructor(of: DataType) -> Declaration:
 
 
 def _relation(operator: str, holds: Callable[[_Span, _Span], bool]) -> Declaration:
-    """One in which an empty range never is."""
+    """Declare a boolean operator on two ranges that is false if either is empty."""
     return _declared(f"_range_op_{operator}", "R,R -> boolean", lambda a, b: bool(a and b and holds(a, b)))
 
 
@@ -69,10 +74,12 @@ def _overlap(a: _Span, b: _Span) -> bool:
 
 
 def _from_to(first: _Span, last: _Span) -> Bounds:
+    """Return the bounds from the start of ``first`` to the end of ``last``."""
     return first.bounds._replace(upper=last.bounds.upper, includes_upper=last.bounds.includes_upper)
 
 
 def _merged(*given: _Span | None) -> Bounds | None:
+    """Return the smallest range that contains all the given ranges, or None if all are empty."""
     spans = [span for span in given if span]
     return _from_to(min(spans, key=lambda span: span.start), max(spans, key=lambda span: span.end)) if spans else None
 

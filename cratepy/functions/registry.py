@@ -1,9 +1,8 @@
-"""The front door of the functions: a name and argument types in, the chosen overload out.
+"""Resolves a function name and argument types to an overload. This is the entry point of the package.
 
-Imported by ``sql`` for typing and by the engine for computing. The words of the refusals are CrateDB's:
-``Unknown function: f(x)`` and ``Invalid arguments in: f(x) with (integer). Valid types: (text)``.
-
-Every list of declarations is a visible tuple in its own module; nothing registers itself.
+``sql`` uses it for typing, and the engine for execution. The error messages are CrateDB's: ``Unknown function: f(x)``
+and ``Invalid arguments in: f(x) with (integer). Valid types: (text)``. Each module lists its declarations in a tuple
+that is imported here; nothing registers itself.
 """
 
 from __future__ import annotations
@@ -118,7 +117,7 @@ _TABLES: Final = {
 
 
 def declaration_of(name: str) -> Declaration:
-    """The declaration of a canonical scalar name in a plan."""
+    """Return the declaration of a scalar function, built-in or user-defined, by its canonical name in a plan."""
     return user_declaration(name) if name.startswith(USER_FUNCTION) else _SCALARS[name]
 
 
@@ -127,7 +126,7 @@ def aggregate_of(name: str) -> Declaration:
 
 
 def window_of(name: str) -> Declaration | None:
-    """The declaration of a window function in a plan; None for an aggregate."""
+    """Return the declaration of a window function, or None if the name is that of an aggregate."""
     return _WINDOWS.get(name)
 
 
@@ -135,7 +134,7 @@ def table_function_of(name: str) -> tables.TableFunctionDeclaration:
     return _TABLES[name]
 
 
-#: Scalars whose context has to bring the relations of the cluster state.
+#: The scalar functions that need the catalog in their statement context.
 CATALOG_READERS: Final = frozenset(declaration.name for declaration in SCALARS if declaration.reads_catalog)
 
 
@@ -150,7 +149,9 @@ _OVERLOADING: Final = {
 
 
 def overload(name: str, argument_types: Sequence[DataType]) -> str:
-    """The scalar that the name means with these arguments: some types have their own ``length`` or ``||``."""
+    """Return the name of a type-specific version of a function, such as ``_bytea_length``, or ``name``
+    if none applies.
+    """
     for data_type in argument_types:
         prefix = _OVERLOADING.get(data_type.kind)
         if prefix is not None and (own := prefix + _plain(name)) in _SCALARS:
@@ -171,7 +172,7 @@ def is_aggregate(name: str) -> bool:
 
 
 def is_window(name: str) -> bool:
-    """Whether it is a window function that is no aggregate; aggregates may have OVER, too."""
+    """Return True if the name is that of a pure window function. Aggregates, which also accept OVER, do not count."""
     return _plain(name) in _WINDOWS
 
 
@@ -180,13 +181,17 @@ def is_table_function(name: str) -> bool:
 
 
 def function_names() -> list[str]:
-    """Every name a user may call, sorted (pg_proc, completion)."""
+    """Return the sorted names of all built-in functions that users can call, for pg_proc and completion."""
     names = [*_SCALARS, *_AGGREGATES, *_WINDOWS, *_TABLES]
     return sorted({name for name in names if not name.startswith(("op_", "_"))})
 
 
 def procedures() -> list[tuple[str, str, Signature]]:
-    """Every function by name: its kind (``f``, ``a`` aggregate, ``w`` window, ``s`` gives a set) and first signature."""
+    """Return (name, kind, first signature) for every built-in function.
+
+    The kind is ``f`` for a scalar, ``a`` for an aggregate, ``w`` for a window function and ``s`` for a set-returning
+    one.
+    """
     found: list[tuple[str, str, Signature]] = []
     for name in function_names():
         if name in _AGGREGATES:
@@ -201,10 +206,10 @@ def procedures() -> list[tuple[str, str, Signature]]:
 
 
 def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None = None) -> Resolution:
-    """The overload of a scalar (or of a table function in the select list: ``returns_set``).
+    """Choose the overload of a scalar function, or of a table function in the select list (``returns_set``).
 
-    ``shown`` is the call as the error prints it, e.g. ``abs('x')``; without it the types stand for the arguments.
-    Raises FunctionUnknown.
+    Raises FunctionUnknown. ``shown`` is the call as that error prints it, such as ``abs('x')``. Without it the error
+    shows the argument types.
     """
     plain = _plain(name)
     declaration = _SCALARS.get(plain)
@@ -221,7 +226,7 @@ def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None 
 def resolve_aggregate(
     name: str, argument_types: Sequence[DataType], *, is_distinct: bool = False, shown: str | None = None
 ) -> Resolution:
-    """The overload of an aggregate. Raises FunctionUnknown."""
+    """Choose the overload of an aggregate. Raise FunctionUnknown if none matches."""
     declaration = _AGGREGATES.get(_plain(name))
     if declaration is None:
         raise _unknown(name, argument_types, shown)
@@ -231,7 +236,7 @@ def resolve_aggregate(
 
 
 def resolve_window(name: str, argument_types: Sequence[DataType], *, shown: str | None = None) -> Resolution:
-    """The overload of a window function or of an aggregate with OVER. Raises FunctionUnknown."""
+    """Choose the overload of a window function or of an aggregate with OVER. Raise FunctionUnknown if none matches."""
     declaration = _WINDOWS.get(_plain(name))
     if declaration is None:
         return resolve_aggregate(name, argument_types, shown=shown)
@@ -250,7 +255,7 @@ class TableResolution(msgspec.Struct, frozen=True):
 def resolve_table_function(
     name: str, argument_types: Sequence[DataType], *, shown: str | None = None
 ) -> TableResolution:
-    """The overload of a function in FROM. Raises FunctionUnknown."""
+    """Choose the overload of a function in FROM. Raise FunctionUnknown if none matches."""
     plain = _plain(name)
     declaration = _TABLES.get(plain)
     if declaration is None:
@@ -263,6 +268,7 @@ def resolve_table_function(
 def _resolve_set(
     declaration: tables.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> Resolution:
+    """Resolve a table function in the select list. Its result is its only column's type, or else a record."""
     binding = _table_binding(declaration, argument_types, shown)
     columns = declaration.columns(binding.parameters, binding.result)
     result = columns[0][1] if len(columns) == 1 else DataType("record")
@@ -287,6 +293,7 @@ def _refuse_non_arrays(
 
 
 def _array(data_type: DataType) -> DataType:
+    """Return ``array(undefined)`` for the type of a NULL literal, and any other type unchanged."""
     return array_of(data_type) if data_type.kind == "undefined" else data_type
 
 
@@ -298,6 +305,7 @@ def _cached_bind(candidates: tuple[Signature, ...], argument_types: tuple[DataTy
 def _bound(
     name: str, candidates: tuple[Signature, ...], argument_types: tuple[DataType, ...], shown: str | None
 ) -> Binding:
+    """Bind the best of the signatures to the argument types. Raise FunctionUnknown if none matches."""
     binding = _cached_bind(candidates, argument_types)
     if binding is None:
         raise _invalid(name, candidates, argument_types, shown)
@@ -305,7 +313,7 @@ def _bound(
 
 
 def _plain(name: str) -> str:
-    """Without the schema: every function lives in pg_catalog and in no schema."""
+    """Strip a ``pg_catalog`` or ``information_schema`` prefix from a function name. Other prefixes stay."""
     prefix, _, plain = name.rpartition(".")
     return plain if prefix in ("", "pg_catalog", "information_schema") else name
 

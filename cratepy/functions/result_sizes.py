@@ -30,7 +30,7 @@ from cratepy.model.types import DataType
 
 _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")
-#: Parsing takes up to a hundred times the bytes of an input, so a smaller one fits a fifth of the memory.
+#: Parsing takes up to a hundred times the input's size, so an input below memory / this fits in a fifth of the memory.
 _UNCOUNTED_INPUT_FRACTION: Final = 512
 
 
@@ -105,7 +105,8 @@ def with_size_check(
             made = compute(*values)
         except RecursionError:
             raise nested_too_deeply(name) from None
-        # Quoting and escaping multiply the size by a small factor, which is not predicted but must not add up.
+        # Quoting and escaping grow a value by a small factor that is not predicted. It must not compound in nested
+        # calls.
         if given >= large_bytes and not is_shrinking and (size := value_bytes(made)) > expected:
             check_result(name, size, largest_argument=largest)
         return made
@@ -132,19 +133,21 @@ def check_result(
 
 
 def reserve_for_parsing(name: str, text: bytes, separators: bytes) -> None:
-    """Raise CircuitBreaking if the node has no room to parse a long input, whose values follow the ``separators``.
+    """Raise CircuitBreaking if the node lacks the memory to parse a long input whose values are split by
+    ``separators``.
 
     A few compressed kilobytes can be a line of millions of values, and each value becomes a Python object.
     """
-    # Counting the values of an input that is small beside the node's memory would only slow bulk writes down.
+    # Counting the values of an input that is small compared with the node's memory would only slow bulk writes down.
     if len(text) >= max(limits.LARGE_BATCH_BYTES, NODE_MEMORY.limit_bytes // _UNCOUNTED_INPUT_FRACTION):
         reserve(name, 0, work_bytes=growth.parsed_input_bytes(text, separators))
 
 
 def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
-    """Raise CircuitBreaking if the node has no room for results of ``size`` bytes and for the work of making them.
+    """Raise CircuitBreaking if the node lacks the memory for results of ``size`` bytes plus ``work_bytes`` of
+    temporaries.
 
-    Raises TooLargeForEventLoop under :func:`call_on_event_loop`.
+    Under :func:`call_on_event_loop`, raises TooLargeForEventLoop once the budget is used up.
     """
     if (budget := _inline_budget.get()) is not None:
         budget[0] -= size + work_bytes

@@ -1,8 +1,4 @@
-"""The kernel of ``within`` for a column of points and one shape: a hundred times faster than row by row.
-
-In: Arrow arrays of points and of GeoJSON. Out: an Arrow array of booleans, or None if the shape is not the same for all rows or
-not made of polygons: then the row function does it.
-"""
+"""Provides the ``within`` kernel for a column of points and one shape, a hundred times faster than row by row."""
 
 from __future__ import annotations
 
@@ -23,7 +19,10 @@ def _planar(text: str) -> shape_relations.Planar:
 
 
 def points_within(points: Any, shapes: Any) -> Any | None:
-    """Which points the shape covers; NULL for no point."""
+    """Return, for each point, whether the GeoJSON shape covers it. A NULL point gives NULL.
+
+    Returns None, leaving the batch to the row function, unless the shape is constant and consists only of polygons.
+    """
     text = only_value(shapes)
     if text is None:
         return None

@@ -1,14 +1,13 @@
-"""What two shapes have to do with each other: whether they share a point, whether one covers the other, how large one is.
+"""Decides whether two GeoJSON shapes intersect or one covers the other, and computes a shape's area.
 
-In: GeoJSON shapes. Out: booleans and square degrees. A module of its own because it is plane geometry and nothing else: longitude
-and latitude are x and y, edges are straight between them, and nothing goes around the date line.
+This is plane geometry: longitude and latitude are x and y, edges are straight, and nothing wraps around the date line.
+Coordinates are snapped to a grid of 2**-60 degrees, which is finer than any double above a hundredth of a degree. Every
+test then uses exact integers, so a point on an edge is found to be on it. Distant edges are discarded by a vectorized
+bounding-box test, and the remaining checks are charged to a budget.
 
-Coordinates are put on a grid of 2**-60 degrees, finer than doubles of more than a hundredth of a degree, and every
-question is then answered with whole numbers, so that a point on an edge is on it. Edges that are far away are sorted out
-by their boxes, all at once; what is left is charged to a budget.
-
-Source: the relations are those of the OGC model, "covers" for "contains" as in Spatial4j (a point on the border of a
-polygon is within it); the area is Spatial4j's, too: the share of the bounding box on the plane times the box on the sphere.
+The relations are those of the OGC model, with "covers" in place of "contains" as in Spatial4j (a point on a polygon's
+border is within it). The area is also Spatial4j's: the fraction of the bounding box that the shape fills on the plane,
+times the area of that box on the sphere.
 """
 
 from __future__ import annotations
@@ -25,38 +24,39 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.records import dataclass
 
-#: Positions on the grid; a place is (x, y, w): a position of x / w, y / w.
+#: A point on the grid; and a rational point (x, y, w), which is at (x / w, y / w).
 Point = tuple[int, int]
 Place = tuple[int, int, int]
 Ring = tuple[Point, ...]
 
 _GRID_BITS: Final = 60
 _DEGREES_PER_RADIAN: Final = 180 / math.pi
-#: Boxes that are compared by the array in the time of one check of an edge.
+#: Bounding boxes that NumPy compares in the time of one edge check.
 _BOXES_PER_CHECK: Final = 512
-#: As many edges are looked at one by one faster than by arrays.
+#: Up to this many edges are checked faster one by one than with NumPy.
 _FEW_EDGES: Final = 16
 #: Points times edges that are compared at once: some 8 MiB for each of a few arrays.
 _CELLS_MAX: Final = 1_000_000
-#: Twice the rounding of a turn that is computed in doubles, and of the grid.
+#: Twice the rounding error of an orientation test in doubles, including that of the grid.
 _ROUNDING: Final = 2.0**-49
 _OUTSIDE, _BORDER, _INSIDE = -1, 0, 1
 
 
 class Budget:
-    """How many checks of edges a comparison may still make. Raises SQLParseError when there are none left."""
+    """The number of edge checks that one comparison may still make."""
 
     def __init__(self, checks: int = limits.SHAPE_CHECKS_MAX) -> None:
         self._left = checks
 
     def spend(self, checks: int) -> None:
+        """Charge edge checks to the budget. Raise SQLParseError if it is exhausted."""
         self._left -= checks
         if self._left < 0:
             raise SQLParseError(f"Shapes are too large to be compared: more than {limits.SHAPE_CHECKS_MAX} checks")
 
 
 class Edges:
-    """Edges of lines or of rings, which can be asked for those near a box."""
+    """The edges of lines or rings, with their bounding boxes for quick filtering."""
 
     def __init__(self, paths: Iterable[Sequence[Point]]) -> None:
         self.pairs: list[tuple[Point, Point]] = [pair for path in paths for pair in itertools.pairwise(path)]
@@ -67,11 +67,11 @@ class Edges:
         self._south, self._north = numpy.minimum(ends[:, 1], ends[:, 3]), numpy.maximum(ends[:, 1], ends[:, 3])
 
     def ends(self) -> Any:
-        """The edges as rows of x, y, x, y on the grid."""
+        """Return the edges as a float array with rows of (x1, y1, x2, y2) in grid units."""
         return numpy.array([[*a, *b] for a, b in self.pairs], dtype=numpy.float64).reshape(-1, 4)
 
     def near(self, a: Point, b: Point, budget: Budget) -> list[tuple[Point, Point]]:
-        """Those whose box shares a point with the box of the edge a–b, and perhaps a few more: never fewer."""
+        """Return the edges whose bounding box touches that of the edge a–b. The result may include others."""
         if len(self.pairs) <= _FEW_EDGES:
             return self._all(budget)
         west, east = sorted((float(a[0]), float(b[0])))
@@ -80,7 +80,7 @@ class Edges:
         return self._chosen(is_near, budget)
 
     def beside(self, place: Place, budget: Budget) -> list[tuple[Point, Point]]:
-        """Those that a horizontal line through the place meets."""
+        """Return the edges that a horizontal line through the point meets. The result may include others."""
         if len(self.pairs) <= _FEW_EDGES:
             return self._all(budget)
         y = place[1] / place[2]
@@ -98,7 +98,7 @@ class Edges:
 
 @dataclass(frozen=True, slots=True)
 class Polygon:
-    """A ring and the rings of its holes."""
+    """An outer ring followed by the rings of its holes."""
 
     rings: tuple[Ring, ...]
     edges: Edges
@@ -106,7 +106,10 @@ class Polygon:
 
 @dataclass(frozen=True, slots=True)
 class Planar:
-    """The parts of a shape on the grid; ``line_edges`` are those of all lines, ``edges`` those of lines and polygons."""
+    """A shape on the integer grid.
+
+    ``line_edges`` are the edges of its lines, and ``edges`` also include its polygons'.
+    """
 
     points: frozenset[Point]
     lines: tuple[Ring, ...]
@@ -116,7 +119,7 @@ class Planar:
 
 
 def planar(shape: dict[str, Any]) -> Planar:
-    """The shape on the grid."""
+    """Convert a GeoJSON shape to the integer grid."""
     points: list[Point] = []
     lines: list[Ring] = []
     polygons: list[Polygon] = []
@@ -133,7 +136,7 @@ def planar(shape: dict[str, Any]) -> Planar:
 
 
 def _parts(shape: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """The simple parts of a shape: its kind (point, linestring, polygon) and coordinates."""
+    """Yield (kind, coordinates) for each point, linestring and polygon in a GeoJSON shape."""
     kind = shape["type"].lower()
     if kind == "geometrycollection":
         for part in shape["geometries"]:
@@ -153,20 +156,20 @@ def _point(coordinates: list[float]) -> Point:
 
 
 def intersects(left: Planar, right: Planar) -> bool:
-    """Whether they share a point; symmetric."""
+    """Return True if the two shapes share at least one point."""
     budget = Budget()
     if len(left.edges.pairs) > len(right.edges.pairs):
         left, right = right, left
     if any(_touch(pair, other) for pair in left.edges.pairs for other in right.edges.near(*pair, budget)):
         return True
-    # No edges meet: a part is in a polygon of the other one with all its points, or with none.
+    # No edges meet, so each component is either entirely inside a polygon of the other shape or entirely outside.
     return any(_covers(right, (*p, 1), budget) for p in _samples(left)) or any(
         _covers(left, (*p, 1), budget) for p in _samples(right)
     )
 
 
 def covers(outer: Planar, inner: Planar) -> bool:
-    """Whether every point of ``inner`` is one of ``outer``."""
+    """Return True if every point of ``inner`` belongs to ``outer``."""
     budget = Budget()
     if not all(_covers(outer, (*point, 1), budget) for point in inner.points):
         return False
@@ -177,7 +180,10 @@ def covers(outer: Planar, inner: Planar) -> bool:
 
 
 def covered_points(outer: Planar, xs: Any, ys: Any) -> Any:
-    """Which of many points (arrays of degrees) polygons cover: in doubles, and exactly where doubles cannot tell."""
+    """Return a mask of the points, given as arrays of degrees, that the polygons of ``outer`` cover.
+
+    The test uses doubles, and exact arithmetic for the points where doubles are inconclusive.
+    """
     assert outer.polygons
     assert not outer.lines
     assert not outer.points
@@ -195,7 +201,10 @@ def covered_points(outer: Planar, xs: Any, ys: Any) -> Any:
 
 
 def _covered(polygon: Polygon, ends: Any, xs: Any, ys: Any) -> Any:
-    """As :func:`_locate`, for rows of points at once."""
+    """Return a mask of the grid points that are inside the polygon or on its border.
+
+    This vectorizes :func:`_locate`.
+    """
     ax, ay, bx, by = ends.T
     dx, dy = bx - ax, by - ay
     x, y = xs[:, None], ys[:, None]
@@ -211,13 +220,17 @@ def _covered(polygon: Polygon, ends: Any, xs: Any, ys: Any) -> Any:
 
 
 def _samples(shape: Planar) -> Iterator[Point]:
+    """Yield one point of each point, line and ring of a shape."""
     yield from shape.points
     yield from (path[0] for path in shape.lines)
     yield from (ring[0] for polygon in shape.polygons for ring in polygon.rings)
 
 
 def _covers_inside(outer: Planar, polygon: Polygon, budget: Budget) -> bool:
-    """Whether the inside of a polygon, whose rings are covered, is covered, too: no border of outer runs through it."""
+    """Return True if ``outer`` covers the interior of a polygon whose rings it is known to cover.
+
+    No border of ``outer`` may run through that interior.
+    """
     place = _inner_place(polygon, budget)
     if place is not None and not _in_polygons(outer, place, budget):
         return False
@@ -234,7 +247,9 @@ def _covers_inside(outer: Planar, polygon: Polygon, budget: Budget) -> bool:
 
 
 def _is_covered_on_both_sides(outer: Planar, edge: tuple[Point, Point], middle: Place, budget: Budget) -> bool:
-    """Whether another polygon of ``outer`` goes on where the one of the edge ends."""
+    """Return True if polygons of ``outer`` lie on both sides of the edge at ``middle``, so that it is not a real
+    border.
+    """
     locations = [_locate(polygon, middle, budget) for polygon in outer.polygons]
     if _INSIDE in locations:
         return True
@@ -246,7 +261,9 @@ def _is_covered_on_both_sides(outer: Planar, edge: tuple[Point, Point], middle: 
 
 
 def _sides(polygon: Polygon, edge: tuple[Point, Point], middle: Place) -> set[int]:
-    """On which sides (1 left, -1 right) of the edge the polygon lies, at a place where its border runs along it."""
+    """Return the sides of the edge (1 left, -1 right) on which the polygon lies, at a point where its border runs along
+    it.
+    """
     (ax, ay), (bx, by) = edge
     found = set()
     for index, ring in enumerate(polygon.rings):
@@ -259,7 +276,10 @@ def _sides(polygon: Polygon, edge: tuple[Point, Point], middle: Place) -> set[in
 
 
 def _inner_place(polygon: Polygon, budget: Budget) -> Place | None:
-    """A place inside, on a horizontal line between two of the corners; None for a polygon without an inside."""
+    """Return a point strictly inside the polygon, or None if it has no interior.
+
+    The point is found on a horizontal line halfway between two vertices.
+    """
     heights = sorted({y for ring in polygon.rings for _, y in ring})
     for low, high in itertools.pairwise(heights):
         line: Place = (0, low + high, 2)
@@ -280,6 +300,7 @@ def _inner_place(polygon: Polygon, budget: Budget) -> Place | None:
 
 
 def _covers(shape: Planar, place: Place, budget: Budget) -> bool:
+    """Return True if the point belongs to the shape."""
     x, y, w = place
     if w == 1 and (x, y) in shape.points:
         return True
@@ -295,7 +316,7 @@ def _in_polygons(shape: Planar, place: Place, budget: Budget) -> bool:
 
 
 def _locate(polygon: Polygon, place: Place, budget: Budget) -> int:
-    """By the parity of the edges to the east of the place."""
+    """Return _INSIDE, _BORDER or _OUTSIDE for a point and a polygon, by counting the edges east of the point."""
     y, w = place[1], place[2]
     is_inside = False
     for a, b in polygon.edges.beside(place, budget):
@@ -307,7 +328,7 @@ def _locate(polygon: Polygon, place: Place, budget: Budget) -> int:
 
 
 def _turn(a: Point, b: Point, place: Place) -> int:
-    """Positive if the place is to the left of a→b, negative if to the right, 0 if it is on the line."""
+    """Return a positive number if the point is left of the line a→b, a negative one if right, and 0 if it is on it."""
     x, y, w = place
     return (b[0] - a[0]) * (y - a[1] * w) - (b[1] - a[1]) * (x - a[0] * w)
 
@@ -320,6 +341,7 @@ def _is_on(place: Place, a: Point, b: Point) -> bool:
 
 
 def _touch(left: tuple[Point, Point], right: tuple[Point, Point]) -> bool:
+    """Return True if two edges share at least one point."""
     (a, b), (c, d) = left, right
     sides = (_sign(_turn(a, b, (*c, 1))), _sign(_turn(a, b, (*d, 1))))
     others = (_sign(_turn(c, d, (*a, 1))), _sign(_turn(c, d, (*b, 1))))
@@ -333,7 +355,9 @@ def _sign(number: int) -> int:
 
 
 def _pieces(edge: tuple[Point, Point], cutters: Sequence[Edges], budget: Budget) -> Iterator[Place]:
-    """The middles of the pieces into which other edges cut an edge; for an edge without length its point."""
+    """Yield the midpoint of each piece into which the ``cutters`` split an edge, or the single point of a zero-length
+    edge.
+    """
     (px, py), (qx, qy) = edge
     if (px, py) == (qx, qy):
         yield px, py, 1
@@ -348,7 +372,10 @@ def _pieces(edge: tuple[Point, Point], cutters: Sequence[Edges], budget: Budget)
 
 
 def _cuts(edge: tuple[Point, Point], other: tuple[Point, Point]) -> Iterator[Fraction]:
-    """Where (0 at the start, 1 at the end) another edge meets an edge; for one that runs along it, both its ends."""
+    """Yield the positions along ``edge`` (0 at its start, 1 at its end) at which ``other`` meets its line.
+
+    For a collinear edge these are both of its ends.
+    """
     (px, py), (qx, qy) = edge
     (ax, ay), (bx, by) = other
     dx, dy, ex, ey = qx - px, qy - py, bx - ax, by - ay
@@ -364,6 +391,7 @@ def _cuts(edge: tuple[Point, Point], other: tuple[Point, Point]) -> Iterator[Fra
 
 
 def _twice_area(ring: Sequence[Point]) -> int:
+    """Return twice the signed area of a ring, which is positive if it runs counterclockwise."""
     return sum(a[0] * b[1] - b[0] * a[1] for a, b in itertools.pairwise(ring))
 
 
@@ -371,7 +399,7 @@ def _twice_area(ring: Sequence[Point]) -> int:
 
 
 def area(shape: dict[str, Any]) -> float:
-    """Square degrees on the sphere; 0 for what has no inside."""
+    """Return the area of a GeoJSON shape on the sphere in square degrees. Points and lines have area 0."""
     if shape["type"].lower() == "geometrycollection":
         return math.fsum(area(part) for part in shape["geometries"])
     polygons = [coordinates for kind, coordinates in _parts(shape) if kind == "polygon"]
@@ -388,7 +416,10 @@ def area(shape: dict[str, Any]) -> float:
 
 
 def _flat(ring: list[list[float]]) -> float:
-    """The area on the plane; differences to the first corner keep small shapes far from the origin exact."""
+    """Return the planar area of a ring.
+
+    Offsets from its first vertex keep small shapes far from the origin accurate.
+    """
     x0, y0 = ring[0]
     moved = [(x - x0, y - y0) for x, y in ring]
     return abs(math.fsum(a[0] * b[1] - b[0] * a[1] for a, b in itertools.pairwise(moved))) / 2

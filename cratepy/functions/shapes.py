@@ -1,7 +1,7 @@
-"""Shapes: well-known text to GeoJSON, and the check that a GeoJSON object is a shape.
+"""Parses well-known text (WKT) into GeoJSON, and validates GeoJSON shapes.
 
-In: WKT or a dict. Out: a GeoJSON dict (``{"coordinates": …, "type": …}``). Source: RFC 7946 and OGC's WKT; CrateDB's
-GeoJSONUtils. Coordinates are checked for form and number, not for the topology of polygons.
+A shape is a dict such as ``{"coordinates": …, "type": …}``. The structure and range of coordinates are checked, but not
+the topology of polygons. Sources: RFC 7946, OGC's WKT and CrateDB's GeoJSONUtils.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ def parse_wkt(text: str) -> dict[str, Any]:
 
 
 def checked_shape(value: Any, depth: int = 0) -> dict[str, Any]:
-    """The object if it is a shape. ``depth`` counts the collections around it."""
+    """Return a GeoJSON shape with its coordinates as floats, or raise Unparsable if it is invalid.
+
+    ``depth`` is the number of enclosing geometry collections.
+    """
     _check_depth(depth)
     if not isinstance(value, dict) or not isinstance(value.get("type"), str):
         raise Unparsable(str(value))
@@ -56,7 +59,7 @@ def _check_depth(depth: int) -> None:
 
 
 def _closed(shape: dict[str, Any], name: str) -> dict[str, Any]:
-    """The shape if the rings of its polygons are closed and all its points are on the earth."""
+    """Return the shape, or raise Unparsable if a polygon ring is not closed or a coordinate is out of range."""
     polygons = {"Polygon": [shape["coordinates"]], "MultiPolygon": shape["coordinates"]}.get(name, [])
     for ring in (ring for polygon in polygons for ring in polygon):
         if len(ring) < _RING_POINTS_MIN or ring[0] != ring[-1]:
@@ -74,6 +77,7 @@ def _points(coordinates: Any) -> list[list[float]]:
 
 
 def _floats(value: Any, depth: int) -> Any:
+    """Convert coordinate pairs nested ``depth`` lists deep to floats. Raise Unparsable for any other structure."""
     if not isinstance(value, list):
         raise Unparsable(str(value))
     if depth:
@@ -150,6 +154,7 @@ def _point(tokens: list[str], position: int, text: str) -> tuple[list[float], in
 
 
 def _expect(tokens: list[str], position: int, wanted: str, text: str) -> int:
+    """Return the position after the token ``wanted``, or raise Unparsable if another token is there."""
     if position >= len(tokens) or tokens[position] != wanted:
         raise Unparsable(text)
     return position + 1

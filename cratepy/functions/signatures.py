@@ -1,19 +1,17 @@
-"""Declarations of SQL functions, and the binding of an overload to argument types.
+"""Defines the declaration of a SQL function, and chooses its overload for the argument types of a call.
 
-In: a declaration (name, signatures, how it is computed) and the types of a call's arguments. Out: the chosen
-signature with every type variable bound. A module of its own because typing (``sql``) and computing (the engine) read the same
-declaration and neither may guess.
+The analyzer (``sql``) and the engine read the same declaration, so they always agree on types.
 
-Binding follows CrateDB's ``SignatureBinder``: first exactly, then casting arguments only to types of higher precedence,
-then by any implicit cast; among several the one whose parameters have the lowest precedence wins. A type variable is a
-:class:`DataType` whose kind starts with ``$``; all arguments it stands for get their common type (``V``: each its own;
-``C``: an enum, a composite type or a range).
+Binding follows CrateDB's ``SignatureBinder``. It tries an exact match, then casts only to types of higher precedence,
+then any implicit cast. Among several matches, the one whose parameters have the lowest precedence wins. A type variable
+is a :class:`DataType` whose kind starts with ``$``, and all arguments that it stands for get their common type. ``V``
+instead lets each argument keep its own type, and ``C`` accepts only an enum, a composite type or a range.
 
-A function is computed in up to three ways, which must agree:
+A function has up to three implementations, which must agree:
 
-* ``row``: Python on SQL values, one row at a time; every scalar has it. Constants, defaults and checks use it.
-* ``sql``: a template over rendered arguments in the engine's SQL (``{0}``, ``{1}``, ``{args}``), for speed.
-* ``arrow``: a kernel over Arrow arrays, for speed where the engine's SQL has another meaning.
+- ``row``: Python on SQL values, one row at a time. Every scalar has it, and constants, defaults and checks use it.
+- ``sql``: a template in the engine's SQL over the rendered arguments (``{0}``, ``{1}``, ``{args}``), for speed.
+- ``arrow``: a kernel over Arrow arrays, for speed where the engine's function behaves differently.
 """
 
 from __future__ import annotations
@@ -27,17 +25,21 @@ from cratepy.functions.numeric_bounds import bounded_argument
 from cratepy.model.types import INT2VECTOR, TYPE_FACTS, TYPE_NAMES, DataType, array_of, common_type, innermost
 from cratepy.records import dataclass
 
-#: Chooses a template by the types of the arguments and of the result; None: no template for them.
+#: Chooses a SQL template by the argument and result types, or returns None if there is none for them.
 TemplateChooser = Callable[[tuple[DataType, ...], DataType], str | None]
 #: Chooses a row function by the types of the arguments and of the result.
 RowMaker = Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]
-#: Chooses an Arrow kernel in the same way; None: none for these types. What a kernel may give: :mod:`kernel_results`.
+#: Chooses an Arrow kernel in the same way, or returns None. :mod:`cratepy.functions.kernel_results` describes what a
+#: kernel may return.
 ArrowMaker = Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]
 
 
 @dataclass(frozen=True, slots=True)
 class Signature:
-    """Parameters and result. The last ``variadic`` parameters repeat, one or more times; ``is_strict`` forbids casts."""
+    """The parameter and result types of one overload.
+
+    The last ``variadic`` parameters repeat one or more times. ``is_strict`` forbids implicit casts.
+    """
 
     parameters: tuple[DataType, ...]
     result: DataType
@@ -50,10 +52,11 @@ class Signature:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Declaration:
-    """A SQL function. ``row`` takes SQL values and is called for rows without NULL only, unless ``takes_null``.
+    """A SQL function with its signatures and implementations.
 
-    ``row_of`` makes the row function from the types of a call instead; with ``takes_context`` the statement's context
-    comes first. ``doc`` is one line for people.
+    ``row`` takes SQL values and is not called for a row with a NULL argument unless ``takes_null`` is set.
+    Alternatively, ``row_of`` builds the row function from the types of a call. With ``takes_context``, the statement's
+    context is the first argument. ``doc`` is a one-line description.
     """
 
     name: str
@@ -65,10 +68,11 @@ class Declaration:
     arrow: ArrowMaker | None = None
     takes_null: bool = False
     takes_context: bool = False
-    #: Its context has to bring the relations of the cluster state.
+    #: The function needs the catalog in its statement context.
     reads_catalog: bool = False
     is_deterministic: bool = True
-    #: One call may take longer than a millisecond: constants are left to the execution, which may be stopped.
+    #: One call may take over a millisecond, so it is not constant-folded. Unlike compilation, execution can be
+    #: cancelled.
     is_costly: bool = False
     doc: str = ""
 
@@ -82,7 +86,7 @@ class Binding:
 
 
 def signatures(*texts: str, is_strict: bool = False) -> tuple[Signature, ...]:
-    """Signatures from texts such as ``"text,integer -> text"``, ``"E... -> E"``, ``"E[],E -> E[]"``."""
+    """Parse signature strings such as ``"text,integer -> text"``, ``"E... -> E"`` and ``"E[],E -> E[]"``."""
     return tuple(_signature(text, is_strict) for text in texts)
 
 
@@ -110,17 +114,18 @@ def _shown(parameter: DataType) -> str:
     return parameter.name if parameter.named else parameter.kind.removeprefix("$")
 
 
-#: A type variable that is another one for every argument.
+#: The type variable that binds to each argument's own type.
 _EACH: Final = DataType("$V")
 CONSTRUCTED: Final = DataType("$C")
-#: Loosest last. ``exact``: no casts; ``precedence``: casts to higher types only; ``any``: every implicit cast.
+#: The coercion levels, strictest first. ``exact``: no casts; ``precedence``: casts to higher types; ``any``: all
+#: implicit casts.
 COERCIONS: Final = ("exact", "precedence", "any")
 
 
 def bind(candidates: Sequence[Signature], arguments: Sequence[DataType]) -> Binding | None:
-    """The best overload for the arguments, or None if none takes them.
+    """Return the best overload for the argument types, or None if none accepts them.
 
-    A NULL literal among two is taken to be of the other's type, as long as there is such an overload.
+    If one of two arguments is a NULL literal, overloads with two equal parameter types are tried first.
     """
     preferred: Sequence[Signature] = ()
     if len(arguments) == 2 and any(argument.kind == "undefined" for argument in arguments):
@@ -134,7 +139,7 @@ def bind(candidates: Sequence[Signature], arguments: Sequence[DataType]) -> Bind
 
 
 def _specificity(binding: Binding, arguments: Sequence[DataType]) -> tuple[int, int]:
-    """Fewer arguments of another kind first, then lower parameters."""
+    """Return a sort key that prefers bindings with fewer casts, and then with parameters of lower precedence."""
     casts = sum(p.kind != a.kind for p, a in zip(binding.parameters, arguments, strict=True))
     return casts, sum(_precedence(parameter) for parameter in binding.parameters)
 
@@ -150,8 +155,11 @@ _TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time z
 
 
 def _is_refused(parameters: Sequence[DataType], arguments: Sequence[DataType], coercion: str) -> bool:
-    """Casts that would surprise: a number to a timestamp beside an interval, anything to a single character, what may
-    have a time of day to a date."""
+    """Return True if the overload needs an implicit cast that would surprise the user.
+
+    These are: a non-temporal value to a timestamp next to an interval, other types to ``character``, and a value that
+    may have a time of day to a date.
+    """
     if len(parameters) == 1 and parameters[0].kind == "date":
         return arguments[0].kind not in ("date", "undefined")
     if len(parameters) == 2 and any(parameter.kind == "interval" for parameter in parameters):
@@ -163,6 +171,7 @@ def _is_refused(parameters: Sequence[DataType], arguments: Sequence[DataType], c
 
 
 def _expanded(signature: Signature, count: int) -> tuple[DataType, ...] | None:
+    """Return a signature's parameter types for ``count`` arguments, or None if it does not accept that many."""
     parameters = signature.parameters
     if not signature.variadic:
         return parameters if len(parameters) == count else None
@@ -175,6 +184,7 @@ def _expanded(signature: Signature, count: int) -> tuple[DataType, ...] | None:
 
 
 def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str) -> Binding | None:
+    """Bind one signature to the argument types at a coercion level. Return None if it does not match."""
     parameters = _expanded(signature, len(arguments))
     if parameters is None or _is_refused(parameters, arguments, coercion):
         return None
@@ -201,7 +211,10 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
 def _keep_lengths(
     bound: tuple[DataType, ...], declared: tuple[DataType, ...], arguments: Sequence[DataType]
 ) -> tuple[DataType, ...]:
-    """An argument of the parameter's kind stays as it is: ``numeric(5,2)`` for ``numeric`` needs no cast."""
+    """Return the parameter types, using the argument's own type where only its length or precision differs.
+
+    For example, a ``numeric(5,2)`` argument needs no cast to ``numeric``.
+    """
     return tuple(
         (argument if argument == INT2VECTOR and parameter.element == argument.element else parameter)
         if _has_variable(d)
@@ -213,7 +226,10 @@ def _keep_lengths(
 
 
 def _is_same_kind(parameter: DataType, argument: DataType) -> bool:
-    """Whether the types differ in their lengths only; of arrays, those of numerics."""
+    """Return True if the types differ at most in length or precision.
+
+    Among arrays this applies only to numeric ones.
+    """
     if parameter.element is not None and argument.element is not None:
         return _is_same_kind(parameter.element, argument.element) and innermost(argument).kind == "numeric"
     return parameter.kind == argument.kind and parameter.kind != "array" and parameter.named == argument.named
@@ -227,7 +243,10 @@ def _has_variable(data_type: DataType) -> bool:
 
 
 def _collect(parameter: DataType, argument: DataType, variables: dict[str, DataType], coercion: str) -> bool:
-    """Note what the argument says about the parameter's type variables."""
+    """Update ``variables`` with what the argument implies for the parameter's type variable.
+
+    Return False on a conflict.
+    """
     if parameter.kind == "array" and _has_variable(parameter):
         assert parameter.element is not None
         if argument.kind == "undefined":
@@ -250,6 +269,7 @@ def _collect(parameter: DataType, argument: DataType, variables: dict[str, DataT
 
 
 def _common(left: DataType, right: DataType, coercion: str) -> DataType | None:
+    """Return a type that both types can be implicitly cast to at this coercion level, or None."""
     if left == right:
         return left
     if coercion == "exact":
@@ -264,6 +284,7 @@ def _common(left: DataType, right: DataType, coercion: str) -> DataType | None:
 
 
 def _substitute(data_type: DataType, variables: dict[str, DataType]) -> DataType:
+    """Replace the type variables in a type by their bindings."""
     if data_type.kind == "array":
         assert data_type.element is not None
         return array_of(_substitute(data_type.element, variables)) if _has_variable(data_type) else data_type
@@ -273,6 +294,7 @@ def _substitute(data_type: DataType, variables: dict[str, DataType]) -> DataType
 
 
 def _accepts(parameter: DataType, argument: DataType, coercion: str, *, is_variable: bool) -> bool:
+    """Return True if an argument of this type can be passed for the bound parameter at this coercion level."""
     if parameter == argument or (is_variable and argument.kind == "undefined" and coercion != "exact"):
         return True
     if coercion == "exact":

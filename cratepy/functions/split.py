@@ -1,14 +1,15 @@
-"""Aggregates in two steps: part of the work where the rows are, the rest where the parts meet.
+"""Splits an aggregate into a partial aggregation on the nodes that hold the rows and a final one that merges the
+results.
 
-In: an aggregate. Out: a :class:`Split`: aggregates over the rows, aggregates over their columns, and an expression that
-makes the result; or None for one that cannot be split (DISTINCT, array_agg, percentile, topk …): then the rows of a group must
-meet. ::
+A :class:`SplitAggregate` has aggregates over the rows, aggregates over their results, and an expression for the final
+value. Some aggregates cannot be split (DISTINCT, array_agg, percentile, topk …), so all rows of a group must go to one
+node. ::
 
-    avg(x)        partial  sum(x::double) → #7, count(x) → #8
-                  merge    sum(#7) → #9, sum(#8) → #10
-                  final    #9 / #10::double
+  avg(x)    partial  sum(x::double) → #7, count(x) → #8
+            merge    sum(#7) → #9, sum(#8) → #10
+            final    #9 / #10::double
 
-Sums of bigint travel as numeric(38,0), so that an intermediate sum beyond 64 bits is no error if the total fits.
+Partial sums of bigint are numeric(38,0), so that an intermediate sum beyond 64 bits is not an error if the total fits.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from cratepy.model.relations import Item
 from cratepy.model.types import BIGINT, DOUBLE, NUMERIC, DataType, numeric
 from cratepy.records import dataclass
 
-#: The sum of as many 64-bit integers as a cluster can hold.
+#: A type that holds the sum of as many 64-bit integers as a cluster can store.
 EXACT_SUM: Final = numeric(38, 0)
 _IDEMPOTENT: Final = frozenset({"min", "max", "any_value", "bool_and", "bool_or", "bit_and", "bit_or"})
 _MEASURES: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp"})
@@ -30,7 +31,11 @@ _MEASURES: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    """``partial``: aggregates over the rows. ``merge``: aggregates over the partial columns. ``final``: of the merge's."""
+    """An aggregate in two steps.
+
+    ``partial`` aggregates the rows, ``merge`` aggregates the partial results, and ``final`` computes the value from
+    those.
+    """
 
     partial: tuple[Item, ...]
     merge: tuple[Item, ...]
@@ -38,7 +43,9 @@ class Split:
 
 
 def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
-    """The two steps, with fresh column ids; None if the aggregate needs all rows of a group at once."""
+    """Split an aggregate into partial and final steps with new column ids, or return None if it needs all rows of a
+    group.
+    """
     function = aggregate.function
     if function in _IDEMPOTENT:
         return _same(aggregate, function, aggregate.type, new_id)
@@ -63,6 +70,7 @@ def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | 
 
 
 def _partial(aggregate: Aggregate, function: str, arguments: tuple[Expression, ...], result: DataType) -> Aggregate:
+    """Build a partial aggregate that keeps the FILTER of the original."""
     return Aggregate(function, arguments, result, filter=aggregate.filter)
 
 
@@ -75,7 +83,9 @@ def _column(item: Item) -> Column:
 
 
 def _same(aggregate: Aggregate, merge: str, result: DataType, new_id: Callable[[], int]) -> Split:
-    """The function over its own results."""
+    """Split an aggregate that is its own partial step and whose partial results are combined by the
+    function ``merge``.
+    """
     partial = _item(new_id, aggregate.function, _partial(aggregate, aggregate.function, aggregate.arguments, result))
     merged = _item(new_id, merge, Aggregate(merge, (_column(partial),), result))
     return Split((partial,), (merged,), _column(merged))
@@ -103,7 +113,7 @@ def _sum(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
 
 
 def _real_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
-    """Single precision is summed in double and rounded once."""
+    """Split a sum of reals, which is computed in double precision and rounded once."""
     wide = Cast(aggregate.arguments[0], DOUBLE, is_implicit=True)
     partial = _item(new_id, "sum", _partial(aggregate, "sum", (wide,), DOUBLE))
     merged = _item(new_id, "sum", Aggregate("sum", (_column(partial),), DOUBLE))
@@ -121,7 +131,7 @@ def _average(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
     count = _item(new_id, "count", _partial(aggregate, "count", (argument,), BIGINT))
     merged_total = _item(new_id, "sum", Aggregate("sum", (_column(total),), unit))
     merged_count = _item(new_id, "count", Aggregate("sum", (_column(count),), BIGINT))
-    # Without rows the sum is NULL and so is the quotient; the count is never divided by then.
+    # Without rows the sum is NULL, and so is the quotient. nullif avoids dividing by a count of zero.
     divisor = Call("nullif", (_column(merged_count), Literal(0, BIGINT)), BIGINT)
     divisor_type = bounded_argument(NUMERIC, BIGINT) if kind == "numeric" else DOUBLE
     quotient = (_column(merged_total), Cast(divisor, divisor_type, is_implicit=True))
@@ -134,13 +144,16 @@ def _geometric_mean(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
     count = _item(new_id, "count", _partial(aggregate, "count", aggregate.arguments, BIGINT))
     merged_total = _item(new_id, "sum", Aggregate("sum", (_column(total),), DOUBLE))
     merged_count = _item(new_id, "count", Aggregate("sum", (_column(count),), BIGINT))
-    # A sum of no logarithms is NULL, and so is what is made of it.
+    # Without rows the sum is NULL, and so is the result.
     mean = Call("op_/", (_column(merged_total), Cast(_column(merged_count), DOUBLE, is_implicit=True)), DOUBLE)
     return Split((total, count), (merged_total, merged_count), Call("exp", (mean,), DOUBLE))
 
 
 def _extreme_by(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
-    """Each part's value goes with what it was chosen by, which is chosen by itself: both are of one order."""
+    """Split min_by or max_by. Each partial result carries its value and its key.
+
+    The key is chosen by the same function applied to itself, so that both use the same ordering.
+    """
     key = aggregate.arguments[1]
     value = _item(
         new_id, aggregate.function, _partial(aggregate, aggregate.function, aggregate.arguments, aggregate.type)
@@ -152,7 +165,10 @@ def _extreme_by(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
 
 
 def _spread(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
-    """Count, mean and variance of each part meet in Chan's formula, which loses no digits to a large mean."""
+    """Split a variance or standard deviation into partial counts, means and variances. Return None for a numeric.
+
+    They are merged with Chan's formula, which loses no digits when the mean is large.
+    """
     (argument,) = aggregate.arguments
     if argument.type.kind == "numeric":
         return None

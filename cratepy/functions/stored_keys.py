@@ -60,7 +60,7 @@ def find_stored_value(value: Any, path: Sequence[str], arrays_at: int | None, de
 
 
 def _is_of_type(value: Any, data_type: DataType) -> bool:
-    """Tell whether the value is of the JSON type that a write stores. Other kinds are checked by their casts."""
+    """Return True if the value has the JSON type that a write stores for this SQL type. Casts check the other types."""
     kind = type(value)
     if data_type.kind == "double precision":
         return (kind is int and abs(value) < _BIGINT_LIMIT**2 and float(value) == value) or value in _NON_FINITE

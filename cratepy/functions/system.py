@@ -1,7 +1,7 @@
-"""System information and PostgreSQL's catalog helpers. What depends on the statement reads its context.
+"""Implements the system information functions and the simple PostgreSQL catalog helpers.
 
-Source: CrateDB's scalar.systeminformation and PostgreSQL's catalog functions. Object definitions that are not in reach
-of a function (comments and the like) are NULL, as in CrateDB.
+They follow CrateDB's scalar.systeminformation and PostgreSQL's catalog functions. Session values come from the
+statement's context. Definitions that are not available to a function are NULL, as in CrateDB.
 """
 
 from __future__ import annotations
@@ -26,21 +26,24 @@ from cratepy.model.types import DataType
 _ENCODINGS: Final = {0: "SQL_ASCII", 6: "UTF8"}
 _ENCODING_NUMBERS: Final = {"SQL_ASCII": 0, "UTF8": 6}
 _SIZES: Final = ("bytes", "kB", "MB", "GB", "TB", "PB")
-#: By the kind of object, as ``acldefault`` names it.
+#: The owner's privileges for each kind of object, keyed as in ``acldefault``.
 _OWNER_RIGHTS: Final = {"r": "arwdDxt", "s": "rwU", "n": "UC", "d": "CTc", "f": "X", "t": "C"}
 _SIZE_STEP: Final = 10 * 1024
 _CLOCK: Final = SystemClock()
-#: Drivers look for "PostgreSQL <number>" to know the catalog.
+#: Drivers look for "PostgreSQL <number>" to decide which catalog queries to use.
 _VERSION: Final = f"CratePy {__version__} (CrateDB {CRATEDB_VERSION}, PostgreSQL {POSTGRES_VERSION} compatible)"
 
 
 def _version(context: Any) -> str:
-    """Some of PostgreSQL's clients read only the beginning."""
+    """Return the version string.
+
+    For PostgreSQL clients it starts with "PostgreSQL", because some read only the start.
+    """
     return f"PostgreSQL {POSTGRES_VERSION} on {_VERSION}" if context.backend_pid > 0 else _VERSION
 
 
 def _default_rights(kind: str, _owner: int) -> list[str]:
-    """The superuser owns everything."""
+    """Implement ``acldefault``: return the default ACL for a kind of object. The owner is always the superuser."""
     return [f"{SUPERUSER}={_OWNER_RIGHTS.get(kind, 'U')}/{SUPERUSER}"]
 
 
@@ -87,20 +90,23 @@ def _typeof_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
 
 
 def _no_wait(seconds: float) -> None:
-    """The statement waits once before its query runs (``execution.distributed.pg_sleep``), so a row does not wait."""
+    """Validate the argument of pg_sleep for one row, without sleeping.
+
+    The statement sleeps once, before its query runs (``execution.distributed.pg_sleep``).
+    """
     if seconds < 0:
         raise SQLParseError("timeout value is negative")
 
 
 def _text_id() -> str:
-    """20 characters of base64url: 15 random bytes."""
+    """Return a random id of 20 base64url characters, which encode 15 bytes."""
     return base64.urlsafe_b64encode(uuid.UUID(_CLOCK.new_id()).bytes[:15]).decode()
 
 
 def _info(
     name: str, types: str, row: Callable[..., Any], *, aliases: tuple[str, ...] = (), doc: str = ""
 ) -> Declaration:
-    """A function of the statement's context."""
+    """Declare a function whose first argument is the statement's context."""
     return Declaration(
         name=name,
         aliases=aliases,
@@ -113,6 +119,7 @@ def _info(
 
 
 def _plain(name: str, types: str, row: Callable[..., Any], *, takes_null: bool = False, doc: str = "") -> Declaration:
+    """Declare a deterministic function that needs no context."""
     return Declaration(name=name, signatures=signatures(*types.split("; ")), row=row, takes_null=takes_null, doc=doc)
 
 

@@ -1,8 +1,8 @@
-"""Table functions: rows from arguments, in FROM and (as sets) in the select list.
+"""Implements the table functions, which produce rows in FROM or, as set-returning functions, in the select list.
 
-In: SQL values of the arguments. Out: an iterator of rows. Each runs in Python and is read in batches, so that a large
-series is never held at once and can be stopped between batches. Source: CrateDB's tablefunctions package; a series ends
-before it would overflow (CrateDB never ends there).
+Each is a Python iterator that is read in batches, so a large series is never held in memory and can be cancelled
+between batches. They follow CrateDB's tablefunctions package, except that a series stops before it would overflow,
+where CrateDB's never ends.
 """
 
 from __future__ import annotations
@@ -29,9 +29,11 @@ Row = tuple[Any, ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableFunctionDeclaration:
-    """``columns`` from the bound argument types and the signature's result; ``rows`` from values and types.
+    """A table function with its signatures and implementation.
 
-    With ``takes_arrays`` any number of arrays of any type is taken (unnest).
+    ``columns`` derives the output columns from the bound argument types and the signature's result. ``rows`` yields the
+    rows for argument values and types. With ``takes_arrays`` it accepts any number of arrays of any type, as unnest
+    does.
     """
 
     name: str
@@ -44,7 +46,10 @@ class TableFunctionDeclaration:
 
 
 def ordinality_of(call: Call) -> Call:
-    """A set function that counts the rows of another from 1. Raises UnsupportedFeature."""
+    """Return a generate_series call that numbers the rows of a set-returning call from 1, for WITH ORDINALITY.
+
+    Raises UnsupportedFeature unless the call returns the elements of arrays.
+    """
     array = call.arguments[0]
     if call.function == "unnest" and all(array_depth(argument.type) == 1 for argument in call.arguments):
         lengths = (Call("array_length", (argument, Literal(1, INTEGER)), INTEGER) for argument in call.arguments)
@@ -53,7 +58,7 @@ def ordinality_of(call: Call) -> Call:
         count = Call(f"{array.type.kind}_array_length", (array,), INTEGER)
     else:
         raise UnsupportedFeature(
-            "WITH ORDINALITY of a function of columns is supported for the elements of arrays only"
+            "WITH ORDINALITY on a function that reads columns is supported only if it returns the elements of arrays"
         )
     return Call("generate_series", (Literal(1, BIGINT), Cast(count, BIGINT)), BIGINT)
 
@@ -65,6 +70,7 @@ def _unnest_columns(arguments: tuple[DataType, ...], _result: DataType) -> Colum
 
 
 def flattened(array: list[Any] | None, depth: int) -> Iterator[Any]:
+    """Yield the innermost elements of an array with ``depth`` dimensions. NULL arrays yield nothing."""
     for item in array or ():
         if depth > 1:
             yield from flattened(item, depth - 1)
@@ -91,7 +97,7 @@ def _series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]
     step = values[2] if len(values) > 2 else 1
     if step == 0:
         raise SQLParseError("step argument of generate_series must not be zero")
-    # Python's numbers do not overflow, so the series stops by itself at the largest value of the type.
+    # Python's integers do not overflow, so the series simply stops at the limit of the type.
     low, high = INTEGER_RANGES[types[0].kind]
     for value in range(start, min(stop, high) + 1, step) if step > 0 else range(start, max(stop, low) - 1, step):
         yield (value,)
@@ -104,7 +110,7 @@ def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
     value = start
     while value <= stop if direction > 0 else value >= stop:
         yield (value,)
-        # One step after the other, as in PostgreSQL: 31 January, 29 February, 29 March.
+        # Add each step to the previous value, as PostgreSQL does: 31 January, 29 February, 29 March.
         value = intervals.add_to_timestamp(value, step)
 
 
@@ -122,6 +128,7 @@ def _subscripts(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[
 
 
 def _expanded(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+    """Yield each array element with its 1-based index, for ``_pg_expandarray``."""
     return ((item, index) for index, item in enumerate(values[0] or (), 1))
 
 
@@ -132,6 +139,7 @@ def _matches(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Ro
 
 
 def _one(name: str) -> Callable[[tuple[DataType, ...], DataType], Columns]:
+    """Return a ``columns`` function for a single column with this name and the signature's result type."""
     return lambda _arguments, result: ((name, result),)
 
 

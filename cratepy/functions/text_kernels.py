@@ -1,4 +1,7 @@
-"""Functions of texts over whole arrays, where all arguments but the texts are the same in every row."""
+"""Provides Arrow kernels for string functions whose other arguments are constant.
+
+A kernel returns None, leaving the batch to the row function, if those arguments vary or the result could be too large.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,7 @@ from cratepy.model import compute as pc
 
 
 def replaced_parts(texts: pa.Array, olds: pa.Array, news: pa.Array) -> pa.Array | None:
+    """Apply ``replace`` to an array of strings, or return None if the row function is needed."""
     old, new, given = only_value(olds), only_value(news), plain_texts(texts)
     if not old or new is None or not stays_small(given, len(old.encode()), new):
         return None
@@ -20,13 +24,17 @@ def replaced_parts(texts: pa.Array, olds: pa.Array, news: pa.Array) -> pa.Array 
 
 
 def stays_small(texts: pa.Array, shortest: int, new: str, groups: int = 0) -> bool:
-    """Whether a batch fits its limit if all of it is matches of the shortest length; each group may hold its match."""
+    """Return True if a replacement stays within the batch size limit even in the worst case.
+
+    The worst case is that the strings consist of matches of ``shortest`` bytes, and each of the ``groups`` references
+    repeats its match.
+    """
     matches = texts.nbytes // shortest + len(texts)
     return bool(matches * len(new.encode()) + texts.nbytes * (1 + groups) <= batch_bytes_max())
 
 
 def padding(side: str, length_max: int) -> Callable[..., Any]:
-    """``side``: lpad or rpad."""
+    """Return the kernel for ``lpad`` or ``rpad``, as ``side`` names it. It handles one constant fill character."""
 
     def kernel(texts: pa.Array, lengths: pa.Array, fills: pa.Array | None = None) -> pa.Array | None:
         length, fill = only_value(lengths), " " if fills is None else only_value(fills)
@@ -40,7 +48,10 @@ def padding(side: str, length_max: int) -> Callable[..., Any]:
 
 
 def joined_texts(separators: pa.Array, *parts: pa.Array) -> pa.Array | None:
-    """``concat_ws``. Arrow's own way to skip NULLs loses the rows that have nothing else."""
+    """Apply ``concat_ws`` to arrays, or return None if the row function is needed.
+
+    Arrow's own option to skip NULLs is not used, because it drops the rows in which everything is NULL.
+    """
     separator = only_value(separators)
     if separator is None or not parts or 4 * len(separator) * len(parts) * len(separators) > batch_bytes_max():
         return None
@@ -49,16 +60,22 @@ def joined_texts(separators: pa.Array, *parts: pa.Array) -> pa.Array | None:
 
 
 def split_texts(texts: pa.Array, delimiters: pa.Array) -> Partly | None:
-    """``string_to_array``. An empty text has no parts, where Arrow gives it one."""
+    """Apply ``string_to_array`` to an array, or return None if the row function is needed.
+
+    Empty strings are marked for fallback: they have no elements, but Arrow gives them one.
+    """
     delimiter, given = only_value(delimiters), plain_texts(texts)
-    # Each part has a view of 16 bytes.
+    # Each element takes a view of 16 bytes.
     if not delimiter or 17 * given.nbytes > batch_bytes_max():
         return None
     return Partly(pc.split_pattern(given, delimiter), flags(pc.equal(given, text(""))))
 
 
 def joined_elements(lists: pa.Array, separators: pa.Array, *_null_texts: pa.Array) -> Partly | None:
-    """``array_to_string`` of texts. Arrow has NULL for a list with a NULL in it."""
+    """Apply ``array_to_string`` to lists of strings, or return None if the row function is needed.
+
+    Lists with a NULL element are marked for fallback, because Arrow returns NULL for them.
+    """
     separator, given = only_value(separators), lists.cast(pa.list_(pa.string()))
     if separator is None or 4 * len(separator) * len(given.values) > batch_bytes_max():
         return None

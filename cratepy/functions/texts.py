@@ -1,7 +1,7 @@
-"""String functions. Positions count characters (code points), from 1.
+"""Implements CrateDB's string functions. Positions count code points and start at 1.
 
-Source: CrateDB's string functions. CrateDB counts UTF-16 units; here a character outside the basic plane is one
-character, as in PostgreSQL. NULL in gives NULL out except for concat, concat_ws and format.
+CrateDB counts UTF-16 units, but here a character outside the basic plane is one character, as in PostgreSQL. A NULL
+argument gives NULL, except in concat, concat_ws and format.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ def _initcap(text: str) -> str:
 
 
 def _upper_one(character: str) -> str:
-    """One character for one: a ligature stays as it is."""
+    """Uppercase a character, unless that would give several characters, as it does for a ligature."""
     upper = character.upper()
     return upper if len(upper) == 1 else character
 
@@ -113,7 +113,11 @@ def _split_part(text: str, delimiter: str, index: int) -> str:
 
 
 def is_plain_split(call: Call) -> bool:
-    """Whether it is a split_part that the engine's own means the same as. That counts negative numbers from the end, which we refuse."""
+    """Return True if the call is a split_part that the engine's built-in can compute: constant delimiter, positive
+    index.
+
+    The built-in counts a negative index from the end, which is an error here.
+    """
     match call:
         case Call("split_part", (_, Literal(str() as delimiter), Literal(int() as number))):
             return bool(delimiter) and number > 0
@@ -151,7 +155,9 @@ def _encode(text: str, form: str) -> str:
 
 
 def _bytes_of(text: str) -> bytes:
-    """``\\x`` and hexadecimal digits, or the text's own bytes."""
+    """Return the bytes that a string stands for: hexadecimal digits after a backslash-x prefix, or else its UTF-8
+    encoding.
+    """
     if not text.startswith("\\x"):
         return text.encode("utf-8")
     return _unhex(text[2:])
@@ -167,6 +173,7 @@ def _unhex(digits: str) -> bytes:
 
 
 def _escaped(byte: int) -> str:
+    """Return one byte in PostgreSQL's ``escape`` format."""
     if byte == 0x5C:
         return "\\\\"
     return chr(byte) if 0 < byte < 128 else f"\\{byte:03o}"
@@ -191,7 +198,7 @@ def _decode(text: str, form: str) -> str:
 
 
 def _first_stranger(text: str) -> str:
-    """The first byte that is no digit of base64, as Java prints it: signed, in hexadecimal digits."""
+    """Return a space and the first byte that is not valid base64, in signed hexadecimal as Java prints it, or ""."""
     for byte in text.encode():
         if byte not in _BASE64:
             return f" {byte if byte < 0x80 else byte - 0x100:x}"
@@ -236,7 +243,7 @@ def _concat_ws(separator: str | None, *texts: str | None) -> str | None:
 
 
 def _filled_up(given: Any, length: int) -> Any:
-    """A text, or each text of an array, as ``character(length)`` holds it; of one that is longer only blanks are cut."""
+    """Pad a string, or each string of an array, to ``character(length)``. Only trailing spaces are ever cut off."""
     if isinstance(given, list):
         return [None if item is None else _filled_up(item, length) for item in given]
     return given.rstrip(" ").ljust(length)
@@ -261,7 +268,7 @@ def _array_to_string_row(arguments: tuple[DataType, ...], _result: DataType) -> 
 
 
 def _quote_literal(text: str) -> str:
-    """As a string of SQL; PostgreSQL takes backslashes as they are only in strings without E."""
+    """Quote a string as a SQL literal. One with backslashes becomes an E string with the backslashes doubled."""
     quoted = "'" + text.replace("'", "''").replace("\\", "\\\\") + "'"
     return f" E{quoted}" if "\\" in text else quoted
 
@@ -276,6 +283,7 @@ def _text(
     aliases: tuple[str, ...] = (),
     doc: str = "",
 ) -> Declaration:
+    """Build the declaration of a string function."""
     texts = (types,) if isinstance(types, str) else types
     maker = None if arrow is None else lambda _arguments, _result: arrow
     return Declaration(
@@ -284,7 +292,10 @@ def _text(
 
 
 def _as_view(sql: str) -> str:
-    """The engine's string functions give either kind of text; a column has one."""
+    """Wrap engine SQL in a cast to ``Utf8View``.
+
+    The engine's functions return either string type, but a column has one.
+    """
     return f"arrow_cast({sql}, 'Utf8View')"
 
 
@@ -295,12 +306,15 @@ def _substring_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | 
     return _as_view(f"substr({{0}}, CASE WHEN {{1}} < 1 THEN 1 ELSE {{1}} END{length})")
 
 
-#: The engine's parser goes some hundred levels deep.
+#: The operands in one chain of ``||``. The engine's parser allows only a few hundred levels.
 _CHAIN_MAX: Final = 16
 
 
 def _concat_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
-    """A chain of ``||``: the engine's concat refuses to be called without arguments, and drops those that it finds NULL."""
+    """Return the engine SQL template for ``concat`` of strings as a chain of ``||``, or None for other types.
+
+    The engine's own concat drops arguments that it knows to be NULL, and then fails if none are left.
+    """
     if result.kind != "text":
         return None
     parts = [f"coalesce({{{place}}}, '')" for place in range(len(arguments))]
@@ -352,7 +366,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="replace",
         signatures=signatures("text,text,text -> text"),
         row=_replace,
-        # The engine's own knows no bound of what it makes.
+        # The engine's replace does not limit the size of its result.
         arrow=lambda _arguments, _result: replaced_parts,
     ),
     _text("translate", "text,text,text -> text", _translate, sql=_as_view("translate({0}, {1}, {2})")),

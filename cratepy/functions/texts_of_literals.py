@@ -1,6 +1,6 @@
-"""SQL values as CrateDB prints them in error texts and EXPLAIN: ``'abc'``, ``2147483648::bigint``, ``[1, NULL]``.
+"""Formats SQL values as CrateDB's Literal.toString does in error messages and EXPLAIN.
 
-In: a SQL value and its type. Out: text. Source: CrateDB's Literal.toString.
+Examples: ``'abc'``, ``2147483648::bigint``, ``[1, NULL]``.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from cratepy.model.types import DataType
 
 
 def type_text(data_type: DataType) -> str:
-    """The name of a type in messages: texts with a length are called ``text(n)`` there, as CrateDB does."""
+    """Return a type's name for messages. As in CrateDB, a string type with a length is called ``text(n)``."""
     if data_type.kind in ("text", "character") and data_type.length is not None:
         return f"text({data_type.length})"
     return data_type.name
 
 
 def literal_text(value: Any, data_type: DataType) -> str:
-    """The literal as CrateDB would print it."""
+    """Format a value as a literal, the way CrateDB prints it."""
     if value is None:
         return "NULL"
     kind = data_type.kind
@@ -48,6 +48,7 @@ def literal_text(value: Any, data_type: DataType) -> str:
 
 
 def _part_text(value: Any) -> str:
+    """Format an untyped value inside an object or a list as a literal."""
     if isinstance(value, dict):
         return literal_text(value, DataType("object"))
     if isinstance(value, list):

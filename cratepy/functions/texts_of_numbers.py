@@ -1,7 +1,7 @@
-"""Floating point numbers as text, in Java's style: ``1.0E20``, ``1.0E-7``, ``0.1``, ``NaN``, ``-Infinity``.
+"""Formats floats in Java's style: ``1.0E20``, ``1.0E-7``, ``0.1``, ``NaN``, ``-Infinity``.
 
-In: a float. Out: the shortest digits that read back as the same number, with an exponent outside of [10⁻³, 10⁷).
-Source: ``Double.toString`` and ``Float.toString`` (JDK 19 and later).
+The output has the shortest digits that parse back to the same number, with an exponent outside [10⁻³, 10⁷). Source:
+``Double.toString`` and ``Float.toString`` (JDK 19 and later).
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import numpy as np
 
 
 def float_text(value: float, *, is_single: bool = False) -> str:
+    """Format a float as Java does. With ``is_single``, use the shortest digits of the 32-bit number."""
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):
@@ -26,7 +27,7 @@ def float_text(value: float, *, is_single: bool = False) -> str:
 
 
 def _shortest(value: float, *, is_single: bool) -> tuple[str, int, str]:
-    """Digits without a point, the exponent of the first one, the sign."""
+    """Return a float's shortest round-trip digits without a point, the exponent of the first digit, and the sign."""
     text = np.format_float_scientific(np.float32(value), trim="-") if is_single else format_scientific(value)
     sign = "-" if text.startswith("-") else ""
     mantissa, _, exponent = text.lstrip("-").partition("e")
@@ -39,6 +40,7 @@ def format_scientific(value: float) -> str:
 
 
 def _plain(digits: str, exponent: int) -> str:
+    """Format digits in positional notation, given the exponent of the first digit."""
     if exponent < 0:
         return "0." + "0" * (-exponent - 1) + digits
     whole = digits[: exponent + 1].ljust(exponent + 1, "0")

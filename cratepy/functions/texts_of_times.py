@@ -1,7 +1,7 @@
-"""Timestamps and dates as a cast to text writes them: PostgreSQL's form, without an offset, because everything is UTC.
+"""Formats timestamps and dates for a cast to text, in PostgreSQL's format without an offset, since all are UTC.
 
-The text reads back as the same value: years before 1 and above 9999 have a sign, as in ISO 8601. What clients get for a
-timestamp that is not cast is another form, :mod:`cratepy.protocols.values`.
+The text parses back to the same value: years before 1 and after 9999 have a sign, as in ISO 8601. Timestamps that are
+sent to clients without a cast use another format, in :mod:`cratepy.protocols.values`.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from cratepy.model import compute as pc
 
 _FIRST_MS: Final = days_from_civil(1, 1, 1) * DAY_MS
 _LAST_MS: Final = days_from_civil(10_000, 1, 1) * DAY_MS - 1
-#: Zeros at the end of a fraction, and the point if nothing else is behind it.
+#: Trailing zeros of a fraction, together with the point if nothing else follows it.
 _ZEROS: Final = r"\.0+$|(\.\d*[1-9])0+$"
 
 
 def date_text(midnight_ms: int) -> str:
-    """``2026-11-20``."""
+    """Format a date, given in epoch milliseconds, as ``2026-11-20``."""
     year, month, day = civil_from_days(midnight_ms // DAY_MS)
     shown = f"{year:04d}" if 1 <= year <= 9999 else f"{year:+05d}"
     return f"{shown}-{month:02d}-{day:02d}"
 
 
 def timestamp_text(timestamp_ms: int) -> str:
-    """``2026-11-20 13:00:00``, and ``.25`` if there is a fraction."""
+    """Format a timestamp as ``2026-11-20 13:00:00``, followed by a fraction such as ``.25`` if it has one."""
     seconds, fraction = divmod(timestamp_ms % DAY_MS, 1000)
     clock = f"{seconds // 3600:02d}:{seconds // 60 % 60:02d}:{seconds % 60:02d}"
     part = f".{fraction:03d}".rstrip("0") if fraction else ""
@@ -35,7 +35,7 @@ def timestamp_text(timestamp_ms: int) -> str:
 
 
 def timestamp_texts(array: Any) -> Any:
-    """:func:`timestamp_text` or :func:`date_text` of an array; None if it has years that need a sign."""
+    """Format an Arrow array of timestamps or dates as strings. Return None if a year would need a sign."""
     ends = pc.min_max(array.cast(pa.timestamp("ms")).cast(pa.int64())).as_py()
     if ends["min"] is not None and not _FIRST_MS <= ends["min"] <= ends["max"] <= _LAST_MS:
         return None

@@ -1,5 +1,7 @@
-"""Functions of times over whole arrays. They know nothing of calendars and zones: the row functions are asked once for each day,
-hour or other part that occurs, and the answers are dealt out.
+"""Provides the building blocks for vectorized date and time functions.
+
+They contain no calendar or time zone logic. They call the row function once for each distinct day, hour or other unit
+in the batch, and copy the results to the rows.
 """
 
 from __future__ import annotations
@@ -18,19 +20,20 @@ from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow
 from cratepy.model.types import DataType
 
-#: Beyond it sums of milliseconds could overflow.
+#: Above this, sums of milliseconds could overflow.
 _MS_MAX: Final = 2**60
-#: Two times within it are fewer days apart than an interval holds.
+#: The difference of two timestamps within this range fits in the days of an interval.
 _DIFFERENCE_MS_MAX: Final = 2**56
 _NS_PER_MS: Final = 1_000_000
 #: Arrow's MONTH_DAY_NANO.
 _INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
-#: Values that lie so close together are not hashed: times come nearly in their order.
+#: Values within this span are indexed directly instead of hashed. Timestamps usually arrive nearly sorted.
 _SPAN_MAX: Final = 32
 _PATTERN_PARTS_MAX: Final = 64
 _PATTERN_CHARS_MAX: Final = 512
 
-#: Which digits of a timestamp a part of a pattern shows: their unit and that of the next larger ones, in milliseconds; 0: all above.
+#: The field of a timestamp that a pattern element shows: its unit and the next larger unit in milliseconds (0 for
+#: none).
 Digits = tuple[int, int]
 DAY: Final[Digits] = (DAY_MS, 0)
 HOUR: Final[Digits] = (3_600_000, DAY_MS)
@@ -41,7 +44,11 @@ FRACTION: Final[Digits] = (1, 1_000)
 
 
 def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
-    """``compute`` gets the argument at ``place`` as milliseconds in numpy, and the one value of each other. It may decline by None."""
+    """Return a kernel factory for a function of one timestamp column, at argument index ``place``, and constants.
+
+    ``compute`` gets that column as a NumPy array of milliseconds, followed by the constants. It may return None to
+    leave the batch to the row function.
+    """
 
     def make(types: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         def kernel(*arrays: Any) -> Any:
@@ -64,11 +71,12 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
 
 
 def _only(array: Any, kind: DataType) -> Any:
+    """Return the SQL value that all rows of the array share, or None."""
     return from_arrow(array[:1], kind)[0] if is_repeated(array) else None
 
 
 def _distinct(values: np.ndarray) -> tuple[list[int], np.ndarray]:
-    """Values among which are all that occur, and for each row the place of its own."""
+    """Return a list that includes every distinct value, and each row's index into that list."""
     least, most = int(values.min()), int(values.max())
     if most - least < _SPAN_MAX:
         return list(range(least, most + 1)), values - least
@@ -77,12 +85,16 @@ def _distinct(values: np.ndarray) -> tuple[list[int], np.ndarray]:
 
 
 def by_day(compute: Callable[[int], int], values: np.ndarray) -> np.ndarray:
+    """Call ``compute`` once with the midnight of each distinct day, and return each timestamp's result."""
     days, places = _distinct(values // DAY_MS)
     return np.array([compute(day * DAY_MS) for day in days])[places]
 
 
 def shifted(values: np.ndarray, shift: Callable[[int], int]) -> np.ndarray:
-    """Into or out of a zone. Only on days when its clocks are changed each row is asked for."""
+    """Apply the time zone conversion ``shift`` to an array of timestamps.
+
+    The offset is computed once per day, and once per row only on days when the clocks change.
+    """
     offsets = by_day(lambda start: shift(start) - start, values)
     changing = np.flatnonzero(offsets != by_day(lambda start: shift(start + DAY_MS) - start - DAY_MS, values))
     found = values + offsets
@@ -91,7 +103,7 @@ def shifted(values: np.ndarray, shift: Callable[[int], int]) -> np.ndarray:
 
 
 def _taken_texts(texts: Any, places: np.ndarray) -> Any:
-    """As views that share the characters."""
+    """Take strings by index as a ``string_view`` array that shares their character data."""
     views = texts.cast(pa.string_view())
     chosen = value_codes(views).take(places)
     return pa.Array.from_buffers(pa.string_view(), len(places), [None, chosen.buffers()[1], *views.buffers()[2:]])
@@ -104,7 +116,11 @@ def formatted(
     digits: Callable[[re.Match[str]], Digits],
     write: Callable[[str, int], str],
 ) -> Any:
-    """``part`` finds what ``write`` replaces in a pattern."""
+    """Format an array of timestamps by a pattern. Return None if the pattern is too long or has no elements.
+
+    ``part`` finds the pattern's elements, ``digits`` says which field each one shows, and ``write`` formats one element
+    for one timestamp.
+    """
     if len(pattern) > _PATTERN_CHARS_MAX or not 0 < len(parts := list(part.finditer(pattern))) <= _PATTERN_PARTS_MAX:
         return None
     finest = min(digits(found)[0] for found in parts)
@@ -123,7 +139,7 @@ def formatted(
 
 
 def differences(left: Any, right: Any) -> Partly:
-    """Of timestamps, as intervals of days and time."""
+    """Subtract two arrays of timestamps into intervals of days and time. Extreme timestamps are marked for fallback."""
     first, second = numbers(left), numbers(right)
     is_far = (np.minimum(first, second) < -_DIFFERENCE_MS_MAX) | (np.maximum(first, second) > _DIFFERENCE_MS_MAX)
     rest = np.fmod(between := np.where(is_far, 0, first - second), DAY_MS)
@@ -136,7 +152,7 @@ def differences(left: Any, right: Any) -> Partly:
 
 
 def interval_seconds(intervals: Any) -> Partly:
-    """Those with months are left."""
+    """Return the length of each interval in seconds. Intervals with months are marked for fallback."""
     parts = np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), intervals.offset * _INTERVAL.itemsize)
     lengths = parts["days"] * (DAY_MS / 1000) + parts["nanoseconds"] // _NS_PER_MS / 1000
     return Partly(pa.array(lengths, mask=nulls_of(intervals)), parts["months"] != 0)

@@ -1,7 +1,6 @@
-"""Regular expressions of users, in bounded time.
+"""Runs user-supplied regular expressions with a time limit.
 
-In: a match to try, with seconds and whether other threads run beside it. Out: what it gives, or TimeoutError. A module of its own
-because operators and analyzers need the same and say different things when the time is over.
+Operators and analyzers share this module, and each turns the TimeoutError into its own message.
 """
 
 from __future__ import annotations
@@ -11,14 +10,17 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 _T = TypeVar("_T")
-#: A match in a short text that takes longer than this is begun anew so that other threads run beside it; letting them in
-#: costs more than most matches.
+#: A match on a short string that takes longer is restarted with the GIL released. Releasing it costs more than most
+#: matches.
 _QUICK_S: Final = 0.001
 _SHORT_TEXT: Final = 256
 
 
 def match_within(seconds: float, match: Callable[[float, bool], _T], text: str) -> _T:
-    """What ``match(seconds, is_concurrent)`` gives for the text. Raises TimeoutError."""
+    """Call ``match(seconds, is_concurrent)`` and return its result. Raise TimeoutError after ``seconds``.
+
+    A short ``text`` is first tried briefly without releasing the GIL.
+    """
     if len(text) <= _SHORT_TEXT:
         with contextlib.suppress(TimeoutError):
             return match(min(_QUICK_S, seconds), False)

@@ -1,7 +1,7 @@
-"""Addresses taken apart: parse_uri and parse_url give an object of their parts.
+"""Implements parse_uri and parse_url, which return the components of an address as an object.
 
-Source: CrateDB's ParseURIFunction (java.net.URI) and ParseURLFunction (java.net.URL with its query's parameters); RFC 3986.
-A part that is not there is NULL; what is no address is an error.
+A missing component is NULL, and an invalid address is an error. Sources: CrateDB's ParseURIFunction (java.net.URI) and
+ParseURLFunction (java.net.URL, plus the query parameters); RFC 3986.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ _FORBIDDEN: Final = re.compile(r'[\s<>"{}|\\^`]')
 
 
 def _parts(text: str, name: str) -> tuple[dict[str, Any], bool]:
-    """The parts, and whether the address is hierarchical (its path starts with a slash or it has no scheme)."""
+    """Split a URI into its components, and return them with whether it is hierarchical.
+
+    It is hierarchical if it has no scheme, has an authority, or its path starts with a slash.
+    """
     match = _ADDRESS.fullmatch(text)
     if match is None or _FORBIDDEN.search(text):
         raise SQLParseError(f"unable to parse {name} {text}")

@@ -1,4 +1,8 @@
-"""Users' functions in plans. The name of such a call holds the whole definition, so every node runs the one that the statement was compiled with."""
+"""Represents calls of user-defined functions in plans.
+
+The function name in such a call contains the whole definition, so every node runs the version that the statement was
+compiled with.
+"""
 
 from __future__ import annotations
 
@@ -17,20 +21,26 @@ USER_FUNCTION: Final = "user function "
 
 
 def planned_name(function: UserFunction) -> str:
+    """Encode a user-defined function's whole definition as the function name to use in a plan."""
     return USER_FUNCTION + msgspec.json.encode(function).decode()
 
 
 @functools.lru_cache(maxsize=limits.PLAN_CACHE_ENTRIES_MAX)
 def planned_function(name: str) -> UserFunction:
+    """Decode the definition of a user-defined function from its name in a plan."""
     return msgspec.json.decode(name.removeprefix(USER_FUNCTION), type=UserFunction)
 
 
 def argument_types(function: UserFunction) -> tuple[DataType, ...]:
+    """Return the types that the function is called with. An aggregate receives an array for each parameter."""
     return tuple(map(array_of, function.parameters)) if function.is_aggregate else function.parameters
 
 
 def user_declaration(name: str) -> Declaration:
-    """It does not count as deterministic, so that nobody calls it ahead, while planning or pruning."""
+    """Build the declaration of a user-defined function from its name in a plan.
+
+    It is marked non-deterministic, so that planning and pruning never call it.
+    """
     function = planned_function(name)
 
     def row(*values: Any) -> Any:

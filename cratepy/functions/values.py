@@ -1,9 +1,9 @@
-"""SQL values in Python: ordering, equality, ranges, decimals.
+"""Defines the ordering, equality, ranges and decimal arithmetic of SQL values in Python.
 
-In and out: SQL values as listed in :mod:`cratepy.model.types`. A module of its own because operators, the aggregates' reference implementations, casts
-and tests must agree about one order: numbers by value with NaN largest and equal to itself, text by its UTF-8 bytes
-(which is code point order), booleans false first, intervals by length with a month of 30 days, arrays element by
-element, NULL elements last.
+The representations are listed in :mod:`cratepy.model.types`. Operators, aggregates, casts and tests all use the one
+order defined here: numbers by value, with NaN largest and equal to itself; strings by UTF-8 bytes, which is code point
+order; false before true; intervals by length, with a month of 30 days; arrays element by element, with NULL elements
+last.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ MONTH_MS: Final = 30 * DAY_MS
 #: A date is a 32-bit number of days.
 DATE_DAYS_MAX: Final = 2**31 - 1
 FLOAT32_MAX: Final = 3.4028234663852886e38
-#: For results with a bounded number of digits: columns, means.
+#: The context for results with a bounded number of digits, such as column values and means.
 DECIMAL_CONTEXT: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP, Emax=400_000, Emin=-400_000)
-#: Sums and products of numerics as they are, whatever their size.
+#: The context for exact sums and products of numerics of any size.
 EXACT_CONTEXT: Final = decimal.Context(
     prec=2 * (WHOLE_DIGITS_MAX + FRACTION_DIGITS_MAX), rounding=decimal.ROUND_HALF_UP, Emax=400_000, Emin=-400_000
 )
@@ -46,12 +46,12 @@ _SMALLEST: Final = decimal.Decimal(1).scaleb(-FRACTION_DIGITS_MAX)
 
 
 def overflow_word(kind: str) -> str:
-    """``integer overflow`` and ``long overflow``: the words of Java's exact arithmetic."""
+    """Return Java's overflow message for an integer type: ``integer overflow`` or ``long overflow``."""
     return "integer overflow" if kind in ("byte", "smallint", "integer") else "long overflow"
 
 
 def checked_integer(value: int, kind: str) -> int:
-    """The value if it fits the kind. Raises RowOverflow."""
+    """Return the value, or raise RowOverflow if it does not fit the integer type ``kind``."""
     low, high = INTEGER_RANGES[kind]
     if low <= value <= high:
         return value
@@ -59,7 +59,7 @@ def checked_integer(value: int, kind: str) -> int:
 
 
 def checked_date(midnight_ms: int) -> int:
-    """The date if the type has it. Raises RowOverflow."""
+    """Return the value, or raise RowOverflow if it is outside the range of the date type."""
     if abs(midnight_ms // DAY_MS) > DATE_DAYS_MAX:
         raise RowOverflow("date out of range")
     return midnight_ms
@@ -74,10 +74,9 @@ def exact_total(numbers: Iterable[str | int | float]) -> decimal.Decimal:
 
 
 def numeric_text(value: decimal.Decimal, data_type: DataType | None = None) -> str:
-    """Canonical text: fixed digits of a scale, or no trailing zeros.
+    """Format a decimal as a canonical numeric string: with the type's scale if it has one, else without trailing zeros.
 
-    Of a numeric without precision, what has more digits than there are after the point is rounded, what has more before it
-    is an error. Raises RowOverflow.
+    For an unconstrained numeric, excess digits after the point are rounded, and too many before it raise RowOverflow.
     """
     if data_type is not None and data_type.scale is not None:
         value = value.quantize(decimal.Decimal(1).scaleb(-data_type.scale), context=DECIMAL_CONTEXT)
@@ -96,7 +95,7 @@ def numeric_text(value: decimal.Decimal, data_type: DataType | None = None) -> s
 
 
 def float32(value: float) -> float:
-    """The nearest single-precision number, infinite beyond the range."""
+    """Round a float to the nearest single-precision value, which is infinite beyond that type's range."""
     if math.isnan(value) or math.isinf(value):
         return value
     if abs(value) > FLOAT32_MAX:
@@ -114,7 +113,7 @@ def _pack_float32(value: float) -> float:
 
 
 def order_key(value: Any, data_type: DataType) -> Any:
-    """Something that Python compares as SQL compares the value; not for NULL at the top.
+    """Return a key that Python compares as SQL compares the value. The value itself must not be NULL.
 
     The keys of equal floats also have the same ``repr``, by which callers hash keys.
     """
@@ -134,7 +133,7 @@ def order_key(value: Any, data_type: DataType) -> Any:
         element = data_type.element
         return [(1, 0) if item is None else (0, order_key(item, element)) for item in value]
     if data_type.named is not None:
-        from cratepy.functions.constructed import constructed_order  # whose parts are ordered here
+        from cratepy.functions.constructed import constructed_order  # a circular import: it orders its components here
 
         return constructed_order(value, data_type)
     if kind == "jsonb":
@@ -145,6 +144,7 @@ def order_key(value: Any, data_type: DataType) -> Any:
 
 
 def _json_key(value: Any) -> Any:
+    """Return a comparable key for a decoded JSON value, which ignores the order of object keys."""
     if isinstance(value, dict):
         return ("object", sorted((name, _json_key(item)) for name, item in value.items()))
     if isinstance(value, list):

@@ -1,7 +1,7 @@
-"""Window functions that are no aggregates: row numbers, ranks, and values of other rows.
+"""Declares the window functions that are not aggregates: row numbers, ranks and values of other rows.
 
-``sql`` is the engine's own function; what stands in OVER is rendered by the engine. Source: CrateDB's window functions;
-the rank family gives integer. Any aggregate may have OVER, too.
+``sql`` is the engine's built-in function, and the engine renders the OVER clause. As in CrateDB, the rank functions
+return integer. Any aggregate also accepts OVER.
 """
 
 from __future__ import annotations

@@ -1,1 +1,5 @@
-"""Bytes ↔ messages for PostgreSQL, HTTP and node-to-node. Sans-io: nothing here opens a socket or reads a clock."""
+"""Converts between bytes and messages for the PostgreSQL, HTTP and node-to-node protocols.
+
+The code is sans-io: nothing here opens a socket or reads a clock. Each protocol has a sub-package: ``postgres/``,
+``http/`` and ``node/``.
+"""

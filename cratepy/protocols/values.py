@@ -1,7 +1,7 @@
-"""SQL values as the text clients read, where PostgreSQL and HTTP print them alike.
+"""Formats floats, timestamps and dates as the PostgreSQL and HTTP protocols both send them to clients.
 
-In: one SQL value (``cratepy.model.types``). Out: ``str``. Floats print in Java's style (``1.0E20``), timestamps with
-three digits of fraction: what CrateDB sends and its clients compare with. Intervals and times: ``cratepy.model.texts``.
+Floats use Java's style (``1.0E20``) and timestamps have three fractional digits, because that is what CrateDB sends and
+its clients compare against. Intervals and times are formatted in ``cratepy.model.texts``.
 """
 
 from __future__ import annotations
@@ -13,13 +13,15 @@ import numpy as np
 
 _EPOCH: Final = date(1970, 1, 1)
 _DAY_MS: Final = 86_400_000
-#: Milliseconds of 0001-01-01 and of 10000-01-01: between them the proleptic calendar of the standard library serves.
+#: The timestamps of 0001-01-01 and 10000-01-01. The standard library's calendar covers the range between them.
 YEAR_1_MS: Final = -62_135_596_800_000
 YEAR_10000_MS: Final = 253_402_300_800_000
 
 
 def double_text(value: float) -> str:
-    """A double as Java prints it: plain from 10^-3 up to 10^7, else ``d.dddE<exponent>``; shortest digits."""
+    """Format a double as Java does, with the shortest digits: positional from 10^-3 up to 10^7, else
+    ``d.dddE<exponent>``.
+    """
     if value != value:
         return "NaN"
     magnitude = -value if value < 0 else value
@@ -31,7 +33,7 @@ def double_text(value: float) -> str:
 
 
 def real_text(value: float) -> str:
-    """A real: as :func:`double_text`, with the shortest digits that name the 32-bit number."""
+    """Format a real like :func:`double_text`, with the shortest digits that identify the 32-bit number."""
     if value != value:
         return "NaN"
     magnitude = abs(value)
@@ -44,7 +46,9 @@ def real_text(value: float) -> str:
 
 
 def _scientific(text: str) -> str:
-    """``1e+20``, ``12345678.5`` or ``0.0001`` as ``1.0E20``, ``1.23456785E7``, ``1.0E-4``."""
+    """Rewrite a number in Java's scientific notation: ``1e+20`` becomes ``1.0E20``, and ``0.0001``
+    becomes ``1.0E-4``.
+    """
     sign = "-" if text.startswith("-") else ""
     mantissa, _, exponent = text.lstrip("-").partition("e")
     whole, _, fraction = mantissa.partition(".")
@@ -55,7 +59,10 @@ def _scientific(text: str) -> str:
 
 
 def timestamp_text(value_ms: int) -> str:
-    """``2026-11-20 13:00:00.000``; years before 1 get `` BC``, years above 9999 five and more digits."""
+    """Format a timestamp as ``2026-11-20 13:00:00.000``.
+
+    Years before 1 get `` BC``, and those after 9999 more digits.
+    """
     days, ms = divmod(value_ms, _DAY_MS)
     day, era = _date_parts(days)
     seconds, ms = divmod(ms, 1000)
@@ -65,18 +72,19 @@ def timestamp_text(value_ms: int) -> str:
 
 
 def timestamptz_text(value_ms: int) -> str:
-    """As :func:`timestamp_text`, with the zone, which is always UTC."""
+    """Format a timestamp like :func:`timestamp_text`, with the offset, which is always ``+00``."""
     text = timestamp_text(value_ms)
     return f"{text[:-3]}+00 BC" if text.endswith(" BC") else f"{text}+00"
 
 
 def date_text(value_ms: int) -> str:
-    """``2026-11-20`` of the midnight."""
+    """Format a date, given in epoch milliseconds, as ``2026-11-20``."""
     day, era = _date_parts(value_ms // _DAY_MS)
     return day + era
 
 
 def _date_parts(days: int) -> tuple[str, str]:
+    """Return the ``YYYY-MM-DD`` text of an epoch day and its era suffix, which is `` BC`` or empty."""
     if YEAR_1_MS <= days * _DAY_MS < YEAR_10000_MS:
         return (_EPOCH + timedelta(days=days)).isoformat(), ""
     # 400 years of the Gregorian calendar are 146,097 days: shift into the range the library knows.

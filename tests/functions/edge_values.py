@@ -1,4 +1,4 @@
-"""Values at the edges of every type, for tests that call functions with all of them."""
+"""Edge values of every type, for tests that call functions with all of them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ VALUES: dict[str, list[Any]] = {
     "date": [0, 1_582_934_400_000, -DAY, 19_000 * DAY, None],
     "interval": [[0, 0, 0], [1, 0, 0], [0, 1, 1000], [-13, 2, -5], None],
 }
-#: Short numerics have a native path of their own.
+#: Numerics with few digits take a separate path in the engine.
 MONEY = numeric(10, 2)
 MONEY_VALUES = ["0.00", "1.50", "-99999999.99", None]
 

@@ -1,7 +1,8 @@
-"""Reading the tables of facts: what CrateDB answers, as JSON lines.
+"""Reads CrateDB's recorded answers from JSON Lines files.
 
-``calls.jsonl``: function, types of its arguments, arguments, type of the result, result. ``casts.jsonl``: source type, value,
-target type, result. A result ``{"error": …}`` is a refusal; ``{"float": "NaN"}`` a float that JSON has no number for.
+A line of ``calls.jsonl`` holds function, argument types, arguments, result type and result. A line of ``casts.jsonl``
+holds source type, value, target type and result. ``{"error": …}`` is an expected error, and ``{"float": "NaN"}`` is a
+float that JSON cannot represent.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def facts(name: str) -> list[Any]:
 
 @functools.cache
 def type_of(name: str) -> DataType:
-    """The type of a name as CrateDB prints it."""
+    """Return the type for a name as CrateDB prints it."""
     if name.endswith("_array"):
         return array_of(type_of(name.removesuffix("_array")))
     match = re.fullmatch(r"(\w+)\((\d+)(?:,(\d+))?\)", name)
@@ -45,7 +46,7 @@ def value_from(fact: Any) -> Any:
 
 
 def same(left: Any, right: Any) -> bool:
-    """Equal; floats to the last digits, NaN to NaN."""
+    """Return True if two values are equal, allowing rounding errors in floats and treating NaN as equal to NaN."""
     if isinstance(left, float) and isinstance(right, float):
         return math.isclose(left, right, rel_tol=1e-14) or (math.isnan(left) and math.isnan(right))
     if isinstance(left, list) and isinstance(right, list):

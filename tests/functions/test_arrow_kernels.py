@@ -1,4 +1,4 @@
-"""Kernels over arrays agree with the functions of one row."""
+"""Arrow kernels agree with their row functions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _YEAR_MS = 366 * 86_400_000
 
 @pytest.mark.parametrize("unit", ["second", "minute", "hour", "day", "week", "month", "quarter", "year"])
 @pytest.mark.parametrize("span_ms", [3 * 86_400_000, 3 * _YEAR_MS, 400 * _YEAR_MS], ids=["days", "years", "centuries"])
-def test_timestamps_are_truncated_as_one_by_one(unit: str, span_ms: int) -> None:
+def test_the_date_trunc_kernel_matches_the_row_function(unit: str, span_ms: int) -> None:
     chance = random.Random(unit)
     rows = [chance.randrange(-span_ms, span_ms) for _ in range(2_000)]
     values = [-1, 0, 1, None, -86_400_000, *rows]

@@ -1,4 +1,4 @@
-"""BLAKE3 by the vectors of its authors (bytes that count up to 250 and start again), and by its own two ways."""
+"""BLAKE3 matches its authors' test vectors, whose input bytes count from 0 to 250 repeatedly."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def counting(length: int) -> bytes:
     return bytes(position % 251 for position in range(length))
 
 
-#: Lengths around the ends of blocks, chunks and full trees; the first 128 bits of the digests.
+#: Lengths around the boundaries of blocks, chunks and full trees, with the first 128 bits of each digest.
 VECTORS = [
     (1, "2d3adedff11b61f14c886e35afa03673"),
     (1023, "10108970eeda3eb932baac1428c7a216"),
@@ -25,17 +25,17 @@ VECTORS = [
 
 
 @pytest.mark.parametrize(("length", "start"), VECTORS)
-def test_the_digests_of_the_authors(length: int, start: str) -> None:
+def test_digests_match_the_official_test_vectors(length: int, start: str) -> None:
     found = digest(counting(length))
     assert len(found) == 64
     assert found.startswith(start)
 
 
-def test_nothing_has_a_digest() -> None:
+def test_empty_input_has_the_official_digest() -> None:
     assert digest(b"") == "af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262"
 
 
-def test_every_byte_counts() -> None:
+def test_changing_any_byte_changes_the_digest() -> None:
     data = counting(5_000)
     digests = {digest(data[:place] + b"\xff" + data[place + 1 :]) for place in range(0, 5_000, 97)}
     assert len(digests | {digest(data)}) == len(range(0, 5_000, 97)) + 1

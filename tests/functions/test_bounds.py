@@ -1,4 +1,4 @@
-"""Values that could take a function down, or keep it busy for ever."""
+"""Inputs that could crash a function or keep it running indefinitely."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from cratepy.model.types import GEO_POINT, OBJECT, TEXT
 
 
 @pytest.mark.parametrize("matches", [_matches, _matches_ignoring_case])
-def test_a_pattern_of_repeated_repetitions_takes_linear_time(matches: Callable[[str, str], bool]) -> None:
-    """Python's own matcher would need 2^60 steps for this one."""
+def test_nested_repetition_matches_in_linear_time(matches: Callable[[str, str], bool]) -> None:
+    """A backtracking matcher would need 2^60 steps for this pattern."""
     assert matches("a" * 60 + "!", "^(a+)+$") is False
     assert matches("a" * 60, "(a+)+") is True
 
 
 @pytest.mark.parametrize("text", ["[" * 100_000, '{"a":' * 100_000], ids=["arrays", "objects"])
 @pytest.mark.parametrize("target", [OBJECT, GEO_POINT], ids=["object", "geo_point"])
-def test_json_nested_without_end_is_a_value_that_cannot_be_cast(text: str, target: object) -> None:
+def test_very_deeply_nested_json_raises_a_cast_error(text: str, target: object) -> None:
     with pytest.raises(CrateError, match="Cannot cast"):
         convert(text, TEXT, target)  # type: ignore[arg-type]
 
@@ -39,7 +39,7 @@ def test_json_nested_without_end_is_a_value_that_cannot_be_cast(text: str, targe
         ("op_like", ("a", "a%" * 1_000_000), "Pattern of 2000000 characters exceeds the limit of 1048576"),
     ],
 )
-def test_texts_that_grow_and_patterns_have_a_bound(function: str, arguments: tuple[str, ...], words: str) -> None:
+def test_result_and_pattern_lengths_are_limited(function: str, arguments: tuple[str, ...], words: str) -> None:
     with pytest.raises(SQLParseError, match=words):
         row_function(function, tuple(TEXT for _ in arguments), TEXT)(*arguments)
 
@@ -47,7 +47,7 @@ def test_texts_that_grow_and_patterns_have_a_bound(function: str, arguments: tup
 @pytest.mark.parametrize(
     ("old", "new"), [("a", "bb"), ("aa", ""), ("", "x"), ("ä", "aeae"), ("x", "y" * 300), ("ab", "ba")]
 )
-def test_replace_of_many_rows_is_replace_of_each(monkeypatch: pytest.MonkeyPatch, old: str, new: str) -> None:
+def test_the_replace_kernel_matches_the_row_function(monkeypatch: pytest.MonkeyPatch, old: str, new: str) -> None:
     monkeypatch.setattr(limits, "KERNEL_BATCH_BYTES_MAX", 10_000)
     texts = ["aab", "", "äaä", "xx", None, "abab" * 50]
     arrays = [pa.array(values, pa.string_view()) for values in (texts, [old] * 6, [new] * 6)]

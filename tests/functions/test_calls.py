@@ -1,4 +1,4 @@
-"""Functions give what CrateDB gives, and refuse what it refuses in its words."""
+"""Functions return the same results and errors as CrateDB."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ def call_of(name: str, types: list[str], arguments: list[Any], result: str) -> C
 
 
 @pytest.mark.parametrize(("name", "types", "arguments", "result", "answer"), CALLS)
-def test_a_call_answers_as_cratedb(name: str, types: list[str], arguments: list[Any], result: str, answer: Any) -> None:
+def test_a_call_gives_the_same_result_as_cratedb(
+    name: str, types: list[str], arguments: list[Any], result: str, answer: Any
+) -> None:
     call = call_of(name, types, arguments, result)
     if isinstance(answer, dict) and "error" in answer:
         with pytest.raises(errors.CrateError) as raised:
@@ -36,14 +38,14 @@ def test_a_call_answers_as_cratedb(name: str, types: list[str], arguments: list[
 
 
 @pytest.mark.parametrize(("name", "types", "result"), sorted({(n, tuple(t), r) for n, t, _, r, _ in CALLS}))
-def test_a_call_of_its_own_types_needs_no_cast(name: str, types: tuple[str, ...], result: str) -> None:
+def test_arguments_of_the_declared_types_need_no_cast(name: str, types: tuple[str, ...], result: str) -> None:
     resolution = resolve(name, [type_of(kind) for kind in types])
     assert resolution.function == name
     assert resolution.argument_types == tuple(type_of(kind) for kind in types)
     assert resolution.result_type.kind == type_of(result).kind
 
 
-def test_a_number_keeps_its_time_of_day_when_a_field_is_taken_out() -> None:
+def test_extract_casts_an_integer_to_timestamp_instead_of_date() -> None:
     for kind in ("integer", "bigint"):
         resolution = resolve("extract_minute", [type_of(kind)])
         assert resolution.argument_types[0].is_timestamp
@@ -70,7 +72,7 @@ def test_a_number_keeps_its_time_of_day_when_a_field_is_taken_out() -> None:
         ("has_function_privilege", ["upper(text)", "Grant"], "Unrecognized permission: grant"),
     ],
 )
-def test_privileges_are_those_of_known_roles_on_what_exists(name: str, arguments: list[Any], answer: Any) -> None:
+def test_privilege_functions_reject_unknown_roles_and_objects(name: str, arguments: list[Any], answer: Any) -> None:
     types = ["text" if isinstance(argument, str) else "integer" for argument in arguments]
     call = call_of(name, types, arguments, "boolean")
     if answer is True:
@@ -91,7 +93,7 @@ def test_privileges_are_those_of_known_roles_on_what_exists(name: str, arguments
         ("generate_subscripts", "anyarray, integer", "SETOF integer"),
     ],
 )
-def test_a_function_tells_what_it_takes_and_gives(function: str, arguments: str, result: str) -> None:
+def test_catalog_functions_describe_arguments_and_result(function: str, arguments: str, result: str) -> None:
     oid = procedure_oid(function)
     for name, answer in (
         ("pg_get_function_arguments", arguments),
@@ -102,7 +104,7 @@ def test_a_function_tells_what_it_takes_and_gives(function: str, arguments: str,
         assert value_of(call_of(name, ["integer"], [oid], "text"), NO_COLUMNS, CONTEXT) == answer
 
 
-def test_what_is_no_function_tells_nothing() -> None:
+def test_an_unknown_function_oid_has_no_description() -> None:
     for name, answer in (("pg_get_function_result", None), ("pg_function_is_visible", False)):
         assert value_of(call_of(name, ["integer"], [3], "text"), NO_COLUMNS, CONTEXT) is answer
 
@@ -118,7 +120,7 @@ def test_what_is_no_function_tells_nothing() -> None:
         ("decode", ["text", "text"], ["ß", "base64"], "Illegal base64 character -3d"),
     ],
 )
-def test_arguments_outside_of_a_function_are_named(
+def test_domain_errors_describe_the_invalid_argument(
     name: str, types: list[str], arguments: list[Any], message: str | None
 ) -> None:
     call = call_of(name, types, arguments, types[0])

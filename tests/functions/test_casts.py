@@ -1,4 +1,4 @@
-"""Casts give what CrateDB gives; where CrateDB's lie they are errors."""
+"""Casts return what CrateDB returns, but raise an error where CrateDB returns a wrong value."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.functions.facts import facts, same, type_of, value_from
 
 
 @pytest.mark.parametrize(("source", "value", "target", "answer"), facts("casts.jsonl"))
-def test_a_cast_answers_as_cratedb(source: str, value: Any, target: str, answer: Any) -> None:
+def test_a_cast_gives_the_same_result_as_cratedb(source: str, value: Any, target: str, answer: Any) -> None:
     cast = Cast(Literal(value_from(value), type_of(source)), type_of(target))
     if isinstance(answer, dict) and "error" in answer:
         with pytest.raises(CrateError) as raised:
@@ -74,7 +74,7 @@ def test_a_value_that_does_not_fit_is_refused(value: Any, source: DataType, targ
         convert(value, source, target)
 
 
-def test_a_constant_is_named_as_it_was_written() -> None:
+def test_a_failed_constant_cast_shows_the_literal() -> None:
     with pytest.raises(ConversionError) as raised:
         fold([Cast(Literal(2**31, BIGINT), INTEGER)])
     assert raised.value.message == "Cannot cast `2147483648::bigint` of type `bigint` to type `integer`"
@@ -87,11 +87,11 @@ def test_an_implicit_cast_refuses_a_long_text_and_an_explicit_one_cuts_it() -> N
         convert("abcd", TEXT, varchar(3), is_implicit=True)
 
 
-def test_a_date_before_1970_is_the_day_it_falls_in() -> None:
+def test_a_timestamp_before_1970_is_rounded_down_to_its_day() -> None:
     assert convert(-1, BIGINT, DATE) == -86_400_000
 
 
-def test_texts_of_arrays_are_read_in_both_forms() -> None:
+def test_arrays_are_parsed_from_postgresql_and_json_syntax() -> None:
     assert convert('{1, NULL,"3"}', TEXT, array_of(INTEGER)) == [1, None, 3]
     assert convert("[1, null, 3]", TEXT, array_of(INTEGER)) == [1, None, 3]
     assert convert('{{a},{"b,}"}}', TEXT, array_of(array_of(TEXT))) == [["a"], ["b,}"]]
@@ -130,7 +130,7 @@ def test_which_casts_are_allowed(source: DataType, target: DataType, explicit: b
     assert can_cast(source, target, explicit=explicit) is allowed
 
 
-def test_a_json_value_of_which_nothing_is_known_stays_what_it_is() -> None:
+def test_an_untyped_json_value_is_unchanged() -> None:
     unknown = DataType("object", policy="ignored")
     for value in ("zz", 5, 1.5, True, [1, "a"], {"a": None}):
         assert json_value_as(value, unknown) == value
@@ -146,14 +146,14 @@ def test_a_json_value_of_which_nothing_is_known_stays_what_it_is() -> None:
         ("00:00:00", "00:00:00+00"),
     ],
 )
-def test_a_time_with_its_zone_is_written_as_it_is_read(text: str, shown: str) -> None:
+def test_time_with_time_zone_round_trips_through_text(text: str, shown: str) -> None:
     kind = DataType("time with time zone")
     value = convert(text, TEXT, kind)
     assert text_of(value, kind) == shown
     assert convert(shown, TEXT, kind) == value
 
 
-def test_an_interval_inside_an_object_is_its_text_and_is_read_back() -> None:
+def test_an_interval_in_an_object_round_trips_as_text() -> None:
     value = [14, 3, -1_500]
     assert to_json_value(value, INTERVAL) == "1 year 2 mons 3 days -00:00:01.500"
     assert to_json_value([value, None], array_of(INTERVAL)) == ["1 year 2 mons 3 days -00:00:01.500", None]
@@ -162,13 +162,13 @@ def test_an_interval_inside_an_object_is_its_text_and_is_read_back() -> None:
 
 
 @pytest.mark.parametrize("name", ["lower", "pg_catalog.array_cat", '"sum"', "int4in"])
-def test_a_function_has_its_name_as_regproc(name: str) -> None:
+def test_a_function_name_round_trips_through_regproc(name: str) -> None:
     kind = DataType("regproc")
     plain = name.removeprefix("pg_catalog.").strip('"')
     assert text_of(convert(name, TEXT, kind), kind) == plain
 
 
-def test_what_is_no_function_is_refused_as_regproc() -> None:
+def test_an_unknown_function_name_cannot_be_cast_to_regproc() -> None:
     with pytest.raises(ValueConversionError, match="Cannot cast value `no_such_function` to type `regproc`"):
         convert("no_such_function", TEXT, DataType("regproc"))
     assert convert("-", TEXT, DataType("regproc")) == 0

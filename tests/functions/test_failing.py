@@ -1,4 +1,4 @@
-"""What is said never to raise does not: each function and cast is called with edge values of its types."""
+"""Functions and casts that are declared never to raise are called with edge values of their types."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.functions.edge_values import VALUES, values_of
 
 CONTEXT = StatementContext(job_id="", handler_id="", user="crate", text="", now_ms=1_700_000_000_000)
 KINDS = tuple(TYPE_NAMES[kind] for kind in VALUES)
-#: Rows a call is tried with; more arguments than two would have too many.
+#: The most rows that a call is tried with. More than two arguments would give too many combinations.
 ROWS_MAX = 400
 
 
@@ -34,7 +34,7 @@ def is_known(data_type: DataType) -> bool:
 
 
 def of_kind(parameter: DataType, kind: DataType) -> DataType:
-    """A parameter of a signature, with its variable filled in."""
+    """Return a parameter type with its type variable replaced by ``kind``."""
     if parameter.element is not None:
         return array_of(of_kind(parameter.element, kind))
     return kind if parameter.kind.startswith("$") else parameter
@@ -63,11 +63,11 @@ def refuse_errors(expression: Expression, types: list[DataType]) -> None:
 @pytest.mark.parametrize(
     "call", TOTAL_CALLS, ids=lambda call: f"{call.function}({','.join(a.type.name for a in call.arguments)})"
 )
-def test_a_total_function_has_a_value_for_every_argument(call: Call) -> None:
+def test_a_total_function_never_raises(call: Call) -> None:
     refuse_errors(call, [argument.type for argument in call.arguments])
 
 
-def test_every_function_of_the_list_exists_and_is_called() -> None:
+def test_every_listed_total_function_exists_and_is_exercised() -> None:
     special = {"op_and", "op_or", "op_not", "if", "concat_ws"}
     assert TOTAL_FUNCTIONS - {call.function for call in TOTAL_CALLS} <= special
 
@@ -85,7 +85,7 @@ CASTS = [
     [cast for cast in CASTS if not may_fail(cast)],
     ids=lambda cast: f"{cast.argument.type.name} to {cast.type.name}",
 )
-def test_a_total_cast_has_a_value_for_every_argument(cast: Cast) -> None:
+def test_a_total_cast_never_raises(cast: Cast) -> None:
     refuse_errors(cast, [cast.argument.type])
 
 
@@ -97,7 +97,7 @@ def test_a_division_by_a_column_can_raise(function: str, kind: DataType) -> None
     assert not may_fail(Call(function, (Column(1, "x", DOUBLE), Column(1, "x", DOUBLE)), DOUBLE))
 
 
-def test_a_whole_number_is_divided_by_a_constant_without_fail() -> None:
+def test_integer_division_by_a_constant_raises_only_for_zero_and_minus_one() -> None:
     column = Column(1, "x", INTEGER)
     assert not may_fail(Call("op_/", (column, Literal(2, INTEGER)), INTEGER))
     assert may_fail(Call("op_/", (column, Literal(0, INTEGER)), INTEGER))

@@ -1,4 +1,4 @@
-"""Texts as values: what is read fast is read as everything else is."""
+"""Parsing of strings into values, including agreement between the fast and general timestamp parsers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cratepy.functions.parsing import (
     plain_timestamp,
 )
 
-#: What looks like a timestamp, and often is none: hours of 24, days of 31, offsets beyond 18 hours.
+#: Strings that look like timestamps but are often invalid: hour 24, day 31, offsets beyond 18 hours.
 LOOK_ALIKES = st.from_regex(
     r"[0-2]\d{3}-[01]\d-[0-3]\d([T ]([01]\d|2[0-4]):[0-6]\d:[0-6]\d(\.\d{0,9})?(Z|[+-]([01]\d|2[0-4]):?[0-6]\d)?)?",
     fullmatch=True,
@@ -38,7 +38,7 @@ WRITTEN = st.builds(
 
 @settings(max_examples=1000, deadline=None)
 @given(st.one_of(LOOK_ALIKES, WRITTEN), st.booleans())
-def test_a_timestamp_that_is_read_fast_is_what_it_is_read_slowly(text: str, keeps_zone: bool) -> None:
+def test_the_fast_timestamp_parser_agrees_with_the_general_one(text: str, keeps_zone: bool) -> None:
     try:
         expected = any_timestamp(text, keeps_zone=keeps_zone)
     except Unparsable:
@@ -58,7 +58,7 @@ def test_a_timestamp_that_is_read_fast_is_what_it_is_read_slowly(text: str, keep
         ("1970-01-01 00:00:00-18:00", 18 * 3_600_000),
     ],
 )
-def test_what_programs_write_is_read_fast(text: str, ms: int) -> None:
+def test_common_iso_timestamps_take_the_fast_path(text: str, ms: int) -> None:
     assert plain_timestamp(text, keeps_zone=True) == ms
     assert plain_timestamp("1970-01-01 00:00:00+18:01", keeps_zone=True) is None
 
@@ -74,17 +74,17 @@ def test_what_programs_write_is_read_fast(text: str, ms: int) -> None:
     ],
 )
 def test_intervals_are_read_in_all_of_postgresqls_styles(text: str, value: list[int]) -> None:
-    """``ago`` turns the sign; CrateDB 6.4.3 reads over it."""
+    """``ago`` negates the interval. CrateDB 6.4.3 ignores it."""
     assert parse_interval(text) == value
 
 
 @pytest.mark.parametrize("text", ["", "@", "ago", "@ ago", "1 fortnight"])
-def test_what_is_no_interval_is_refused(text: str) -> None:
+def test_an_invalid_interval_is_rejected(text: str) -> None:
     with pytest.raises(Unparsable):
         parse_interval(text)
 
 
-def test_points_are_read_as_shapes_json_and_pairs() -> None:
+def test_points_are_parsed_from_wkt_json_and_pairs() -> None:
     for text in ("POINT (1 2)", "[1, 2]", "(1,2)", " ( 1 , 2.0 ) "):
         assert parse_point(text) == [1.0, 2.0]
     for text in ("(1)", "(1,2,3)", "(x,y)", "1,2", "(181,0)"):

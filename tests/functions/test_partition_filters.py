@@ -1,4 +1,4 @@
-"""Partitions left by a WHERE: never one too few, by comparison with every row; and as few as these examples say."""
+"""Partition pruning never drops a partition with a matching row, and prunes as much as these examples expect."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ROWS = [
 
 
 def _with_rows() -> tuple[ClusterState, dict[tuple[str | None, ...], list[dict[str, Any]]]]:
-    """The table with the partitions of all rows, and the rows by the values of their partitions."""
+    """Return a state with the partitions of all rows, and the rows grouped by partition values."""
     state = with_tables(DDL)
     columns = state.tables["table-0"].definition.columns
     by_values: dict[tuple[str | None, ...], list[dict[str, Any]]] = {}
@@ -51,7 +51,7 @@ def _with_rows() -> tuple[ClusterState, dict[tuple[str | None, ...], list[dict[s
 def _scan(state: ClusterState, condition: str) -> Scan:
     statement = analysis(f"SELECT 1 FROM t WHERE {condition}", state, types=(None, None)).statement
     assert isinstance(statement, AnalyzedQuery)
-    # Not folded: a condition that is never true would leave no scan to ask.
+    # Skip constant folding, which would remove the scan of a condition that is never true.
     relation: Relation = optimize(statement.relation, list, {}, UNKNOWN).relation
     while not isinstance(relation, Scan):
         (relation,) = children(relation)
@@ -72,7 +72,7 @@ STATE, BY_VALUES = _with_rows()
 
 
 def _needed(scan: Scan) -> set[str]:
-    """The partitions with a row for which the filter is true: every row is asked."""
+    """Return the partitions that hold a matching row, found by evaluating the filter for every row."""
     found = set()
     for number, rows in enumerate(BY_VALUES.values()):
         for row in rows:
@@ -103,8 +103,8 @@ def _condition(generator: random.Random, depth: int) -> str:
     return generator.choice(["({} AND {})", "({} OR {})", "(NOT ({}) AND {})", "(NOT ({} OR {}))"]).format(*parts)
 
 
-def test_no_row_is_in_a_partition_that_is_left_out() -> None:
-    """Random conditions, compared with all rows; that they leave partitions out at all is counted, too."""
+def test_a_pruned_partition_has_no_matching_row() -> None:
+    """Compare random conditions with a full evaluation, and check that pruning is effective overall."""
     generator = random.Random(11)
     left = needed = 0
     for condition in (*TERMS, *(_condition(generator, 3) for _ in range(300))):
@@ -130,10 +130,10 @@ def test_no_row_is_in_a_partition_that_is_left_out() -> None:
         ("n = 5 OR ts IS NOT NULL", "true"),
     ],
 )
-def test_conditions_on_other_columns_leave_partitions_out(condition: str, share: str) -> None:
-    """As many partitions are left as the second condition means, which names their own columns."""
+def test_conditions_on_source_columns_prune_generated_partitions(condition: str, share: str) -> None:
+    """The first condition keeps the same partitions as the second, which names the partition columns."""
     assert _left(_scan(STATE, condition)) == _left(_scan(STATE, share))
 
 
-def test_parameters_say_nothing_before_the_statement_runs() -> None:
+def test_parameters_prune_nothing_at_compile_time() -> None:
     assert _left(_scan(STATE, "kind = $2"), None) == _left(_scan(STATE, "true"))

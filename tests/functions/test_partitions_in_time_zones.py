@@ -13,7 +13,7 @@ from tests.functions.test_partition_filters import CONTEXT, _scan
 from tests.sql.analyze.helpers import with_tables
 
 MINUTE = 60_000
-#: Clocks put back over midnight, forward at an odd minute, by half an hour, and by almost a day in both directions.
+#: Clocks set back over midnight, forward at an odd minute, by half an hour, and by almost a day in both directions.
 CHANGES = [
     ("America/St_Johns", "2006-10-29T02:31"),
     ("America/St_Johns", "2006-04-02T03:31"),

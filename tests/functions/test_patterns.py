@@ -1,4 +1,4 @@
-"""Patterns end: LIKE in linear time, regular expressions at their limit."""
+"""Pattern matching terminates: LIKE without backtracking, and regular expressions at their time limit."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _row(name: str) -> Callable[..., Any]:
         lambda: _row("regexp_instr")(TEXT, SLOW),
     ],
 )
-def test_an_expression_that_would_take_for_ever_is_refused(
+def test_a_regex_that_exceeds_the_time_limit_raises(
     call: Callable[[], object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REGEX_S", 0.01)
@@ -46,12 +46,12 @@ def test_an_expression_that_would_take_for_ever_is_refused(
 
 
 @pytest.mark.parametrize("name", ["op_~", "op_~*", "regexp_replace", "regexp_count", "regexp_instr"])
-def test_expressions_are_not_matched_while_a_statement_is_compiled(name: str) -> None:
+def test_regex_functions_are_not_constant_folded(name: str) -> None:
     assert not is_foldable_function(name)
 
 
 def _is_like(text: str, pattern: str) -> bool:
-    """The definition, by places that are reached."""
+    """Evaluate LIKE by tracking the set of reachable positions, as a reference."""
     places = {0}
     for character in pattern:
         if character == "%":
@@ -62,11 +62,11 @@ def _is_like(text: str, pattern: str) -> bool:
 
 
 @given(st.text("ab\n", max_size=12), st.text("ab\n%_", max_size=10))
-def test_like_is_what_its_definition_says(text: str, pattern: str) -> None:
+def test_like_matches_the_reference_implementation(text: str, pattern: str) -> None:
     assert (like_pattern(pattern, "\\", ignores_case=False).fullmatch(text) is not None) == _is_like(text, pattern)
 
 
-def test_like_with_many_wildcards_ends() -> None:
+def test_like_with_many_wildcards_terminates() -> None:
     assert like_pattern("%a" * 50 + "%b", "\\", ignores_case=False).fullmatch("a" * 20_000) is None
 
 
@@ -101,7 +101,7 @@ def test_either_side_of_like_any_may_be_the_pattern(
         ("bc", "$0$0", "abcbcd"),
     ],
 )
-def test_groups_are_put_into_a_replacement_by_number_and_by_name(pattern: str, written: str, answer: str) -> None:
+def test_a_replacement_refers_to_groups_by_number_and_name(pattern: str, written: str, answer: str) -> None:
     assert replaced("abcd", pattern, written) == answer
 
 
@@ -115,7 +115,7 @@ def test_groups_are_put_into_a_replacement_by_number_and_by_name(pattern: str, w
         ("b", "x\\", "character to be escaped is missing"),
     ],
 )
-def test_what_is_no_reference_to_a_group_is_refused(pattern: str, written: str, words: str) -> None:
+def test_an_invalid_group_reference_is_rejected(pattern: str, written: str, words: str) -> None:
     with pytest.raises(SQLParseError) as raised:
         replaced("abcd", pattern, written)
     assert raised.value.message == words

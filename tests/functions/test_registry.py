@@ -1,4 +1,4 @@
-"""Overloads: which one is chosen, what it gives, and CrateDB's words when there is none."""
+"""Overload resolution: the chosen signature, its result type, and CrateDB's error messages."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from cratepy.functions.registry import (
 from cratepy.model.types import TEXT, array_of
 from tests.functions.facts import type_of
 
-#: operator, left, right, result: as CrateDB types the operands of every pair.
+#: Operator, left type, right type and the result type that CrateDB gives.
 OPERATORS = """
 + byte byte integer; + smallint bigint bigint; + integer real real; + real double double; + bigint double double
 + integer numeric numeric; + double numeric numeric; + text integer integer; + text text integer; + undefined byte integer
@@ -96,14 +96,14 @@ def test_aggregates_are_typed_as_in_cratedb(name: str, types: str, result: str) 
     assert resolve_aggregate(name, kinds).result_type == expected
 
 
-def test_an_unknown_function_is_called_unknown() -> None:
+def test_an_unknown_function_raises_cratedbs_error() -> None:
     with pytest.raises(FunctionUnknown) as raised:
         resolve("nosuch", [type_of("integer")], shown="nosuch(1)")
     assert raised.value.message == "Unknown function: nosuch(1)"
     assert raised.value.sqlstate == "42883"
 
 
-def test_wrong_arguments_are_listed_with_the_right_ones() -> None:
+def test_the_error_for_invalid_arguments_lists_the_valid_types() -> None:
     with pytest.raises(FunctionUnknown) as raised:
         resolve("op_not", [type_of("interval")], shown="(NOT x)")
     assert raised.value.message == "Invalid arguments in: (NOT x) with (interval). Valid types: (boolean)"
@@ -123,7 +123,7 @@ def test_wrong_arguments_are_listed_with_the_right_ones() -> None:
         ("coalesce", ""),
     ],
 )
-def test_overloads_that_do_not_exist(name: str, types: str) -> None:
+def test_missing_overloads_are_rejected(name: str, types: str) -> None:
     with pytest.raises(FunctionUnknown, match="Invalid arguments in"):
         resolve(name, [type_of(kind) for kind in types.split()])
 
@@ -156,19 +156,21 @@ def test_every_scalar_can_be_computed_row_by_row() -> None:
 
 
 def test_every_function_has_a_name_for_regproc() -> None:
-    """``procedures.txt`` of ``model`` names what is declared here, which the protocols, that print it, may not import."""
+    """``procedures.txt`` in ``model`` must list the declared functions, because the protocols cannot import the
+    registry.
+    """
     text = resources.files("cratepy.model").joinpath("procedures.txt").read_text(encoding="ascii")
     assert text.split() == registry.function_names()
 
 
 @pytest.mark.parametrize("kind", ["object", "integer_array", "geo_point"])
-def test_values_without_an_order_have_no_extreme(kind: str) -> None:
+def test_min_by_and_max_by_reject_keys_without_an_order(kind: str) -> None:
     for name in ("min_by", "max_by"):
         with pytest.raises(FunctionUnknown):
             resolve_aggregate(name, [TEXT, type_of(kind)])
 
 
 @pytest.mark.parametrize("kind", ["undefined", "character", "varchar(3)"])
-def test_an_extreme_by_text_or_by_null_is_ordered_by_the_engine(kind: str) -> None:
+def test_text_and_null_keys_of_min_by_and_max_by_use_the_engines_order(kind: str) -> None:
     for name in ("min_by", "max_by"):
         assert resolve_aggregate(name, [type_of("integer"), type_of(kind)]).argument_types[1].kind in NATIVE_ORDER

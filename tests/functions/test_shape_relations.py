@@ -1,4 +1,4 @@
-"""Relations and areas of shapes: the cases of the OGC model by hand, and random shapes against counting on a fine raster."""
+"""Relations and areas of shapes: explicit cases of the OGC model, and random shapes checked against a raster."""
 
 from __future__ import annotations
 
@@ -66,14 +66,16 @@ def shape(text: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("inner", "outer", "do_meet", "is_covered"), RELATIONS)
-def test_shapes_meet_and_cover_each_other_as_drawn(inner: str, outer: str, do_meet: bool, is_covered: bool) -> None:
+def test_intersects_and_covers_give_the_expected_results(
+    inner: str, outer: str, do_meet: bool, is_covered: bool
+) -> None:
     left, right = planar(shape(inner)), planar(shape(outer))
     assert intersects(left, right) is do_meet
     assert intersects(right, left) is do_meet
     assert covers(right, left) is is_covered
 
 
-def test_two_polygons_with_a_slit_between_them_do_not_cover_what_lies_across() -> None:
+def test_polygons_with_a_gap_do_not_cover_a_shape_that_spans_it() -> None:
     apart = "MULTIPOLYGON (((0 0, 2 0, 2 4, 0 4, 0 0)), ((2.0000001 0, 4 0, 4 4, 2.0000001 4, 2.0000001 0)))"
     assert not covers(planar(shape(apart)), planar(shape("POLYGON ((1 1, 3 1, 3 3, 1 3, 1 1))")))
 
@@ -82,8 +84,8 @@ def rectangle(left: int, low: int, right: int, high: int) -> str:
     return f"(({left} {low}, {right} {low}, {right} {high}, {left} {high}, {left} {low}))"
 
 
-def test_unions_of_rectangles_are_related_as_their_cells_are() -> None:
-    """A dumb twin: rectangles on a raster of whole degrees are sets of cells; they meet if their closed cells do."""
+def test_unions_of_rectangles_agree_with_a_raster_model() -> None:
+    """In the model a rectangle is a set of one-degree cells, and two shapes intersect if their closed cells do."""
     chance = random.Random(11)
     for _ in range(300):
         unions = []
@@ -112,7 +114,7 @@ def test_large_shapes_are_compared_within_the_budget() -> None:
     assert not covers(planar(circle(5_000, 19.9)), planar(circle(5_000, 20.0)))
 
 
-def test_what_would_take_too_long_is_refused() -> None:
+def test_a_comparison_that_exceeds_the_budget_is_rejected() -> None:
     fan = {"type": "LineString", "coordinates": [[(x % 2) * 80.0, (x % 2) * 80.0 - x / 100] for x in range(3_000)]}
     with pytest.raises(SQLParseError, match="too large to be compared"):
         covers(planar(fan), planar(fan))
@@ -122,7 +124,7 @@ def test_what_would_take_too_long_is_refused() -> None:
         budget.spend(1)
 
 
-def test_the_area_is_the_share_of_the_box_on_the_sphere() -> None:
+def test_area_is_the_filled_fraction_of_the_bounding_box_on_the_sphere() -> None:
     box = 180 / math.pi * 40 * (math.sin(math.radians(50)) - math.sin(math.radians(10)))
     assert math.isclose(area(shape("POLYGON ((10 10, 50 10, 50 50, 10 50, 10 10))")), box)
     assert math.isclose(area(shape("POLYGON ((10 10, 50 10, 50 50, 10 10))")), box / 2)
@@ -131,7 +133,7 @@ def test_the_area_is_the_share_of_the_box_on_the_sphere() -> None:
 
 
 @pytest.mark.parametrize("text", ["POINT (1 1)", "LINESTRING (0 0, 9 9)", "POLYGON ((1 1, 2 2, 3 3, 1 1))"])
-def test_what_has_no_inside_has_no_area(text: str) -> None:
+def test_a_shape_without_an_interior_has_no_area(text: str) -> None:
     assert area(shape(text)) == 0.0
 
 
@@ -141,7 +143,7 @@ def test_the_area_of_a_collection_is_the_sum() -> None:
     assert math.isclose(total, sum(area(shape(part)) for part in parts))
 
 
-def test_a_point_on_a_slanted_edge_is_on_it_and_one_a_little_beside_is_not() -> None:
+def test_points_on_and_next_to_a_slanted_edge_are_classified_exactly() -> None:
     chance = random.Random(5)
     for _ in range(200):
         a, b = ([float(chance.randint(-90, 90)), float(chance.randint(-90, 90))] for _ in range(2))
@@ -153,8 +155,8 @@ def test_a_point_on_a_slanted_edge_is_on_it_and_one_a_little_beside_is_not() -> 
         assert not intersects(line, planar({"type": "Point", "coordinates": beside}))
 
 
-def test_many_points_at_once_are_covered_as_one_by_one() -> None:
-    """Corners, points on edges and beside them, tiny coordinates: in doubles and exactly it is the same."""
+def test_the_vectorized_point_test_matches_the_exact_one() -> None:
+    """Test vertices, points on and next to edges, and tiny offsets."""
     chance = random.Random(3)
     for _ in range(60):
         corners = [[float(chance.randint(-5, 5)), float(chance.randint(-5, 5))] for _ in range(chance.randint(3, 25))]
@@ -172,7 +174,7 @@ def test_many_points_at_once_are_covered_as_one_by_one() -> None:
         assert at_once.tolist() == [covers(outer, planar({"type": "Point", "coordinates": p})) for p in points]
 
 
-def test_the_kernel_leaves_what_it_cannot_do_to_the_rows() -> None:
+def test_the_within_kernel_falls_back_for_unsupported_shapes() -> None:
     points = pa.array([[1.0, 1.0], None, [9.0, 9.0]], pa.list_(pa.float64()))
     square = '{"coordinates":[[[0.0,0.0],[4.0,0.0],[4.0,4.0],[0.0,4.0],[0.0,0.0]]],"type":"Polygon"}'
     assert points_within(points, pa.array([square] * 3)).to_pylist() == [True, None, False]

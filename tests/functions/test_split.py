@@ -1,4 +1,4 @@
-"""An aggregate in two steps is the aggregate: whatever part of the rows each step saw."""
+"""Partial and final aggregation gives the same result as one step, however the rows are distributed."""
 
 from __future__ import annotations
 
@@ -104,7 +104,9 @@ def in_two_steps(aggregate: Aggregate, parts: int) -> Relation:
     "aggregate", AGGREGATES, ids=lambda a: f"{a.function}({','.join(x.name for x in a.arguments)})"
 )
 @pytest.mark.parametrize("parts", [[ROWS], [ROWS[:2], ROWS[2:]], [ROWS[1:2], ROWS[:1], ROWS[2:], []], [[], []]])
-def test_two_steps_give_what_one_gives(engine: Engine, aggregate: Aggregate, parts: list[list[Any]]) -> None:
+def test_split_aggregation_matches_single_step_aggregation(
+    engine: Engine, aggregate: Aggregate, parts: list[list[Any]]
+) -> None:
     rows = [row for part in parts for row in part]
     whole = value(engine, Aggregation(ExchangeInput(0, COLUMNS), (), (Item(10, "x", aggregate),)), [rows])
     found = value(engine, in_two_steps(aggregate, len(parts)), parts)
@@ -116,7 +118,7 @@ def test_two_steps_give_what_one_gives(engine: Engine, aggregate: Aggregate, par
     assert found == pytest.approx(whole, rel=1e-12) if isinstance(whole, float) else found == whole
 
 
-def test_a_sum_that_is_too_large_only_in_between_is_no_error(engine: Engine) -> None:
+def test_an_intermediate_sum_may_exceed_bigint(engine: Engine) -> None:
     aggregate = Aggregate("sum", (BIG,), BIGINT)
     assert value(engine, in_two_steps(aggregate, 2), [ROWS[:3], ROWS[3:]]) == 2**62 + 7
     with pytest.raises(RowOverflow, match="long overflow"):
@@ -132,5 +134,5 @@ def test_a_sum_that_is_too_large_only_in_between_is_no_error(engine: Engine) -> 
         Aggregate("string_agg", (TXT, Literal(",", TEXT)), TEXT),
     ],
 )
-def test_what_needs_all_rows_is_not_split(aggregate: Aggregate) -> None:
+def test_aggregates_that_need_all_rows_are_not_split(aggregate: Aggregate) -> None:
     assert split_aggregate(aggregate, lambda: 1) is None

@@ -1,6 +1,6 @@
-"""Full-text analysis without an index: tokenizers, token filters, the analyzers made of them, the options of MATCH.
+"""Full-text analysis, independent of any index: tokenizers, filters, the analyzers built from them, and MATCH options.
 
-In: names and settings as SQL writes them, texts. Out: tokens with positions; definitions that ``storage.text`` turns into
-analyzers of the index; errors in CrateDB's words. A module of its own because the SQL side checks names with it and shards
-analyze with it, and both must agree. Source: the reference of analyzers of CrateDB, Lucene's analysis package.
+The SQL layer validates names and settings with this package, and ``storage.text`` builds the index's analyzers from the
+same definitions, so the two always agree. Start with ``analyzers.py``. Behaviour and error messages follow CrateDB's
+analyzer reference and Lucene's analysis package.
 """

@@ -1,13 +1,12 @@
-"""What analysing one text may cost: time in regular expressions, tokens, characters.
+"""Limits the cost of analyzing one string: time in regular expressions, tokens and characters.
 
-In: patterns of CREATE ANALYZER, and whatever text somebody writes. Out: matches, or :class:`AnalysisTooCostly`. Patterns that
-backtrack take exponential time, and n-grams, shingles, synonyms and replacements may make far more than they are given; so
-what one text costs is counted for all steps of its analysis together. Outside of :func:`bounded_analysis` each step counts
-alone.
+Backtracking patterns take exponential time, and n-grams, shingles, synonyms and replacements can produce far more than
+their input. All steps inside :func:`bounded_analysis` therefore share one budget, and :class:`AnalysisTooCostly` is
+raised when it runs out. Outside of it, each step has a budget of its own.
 
-``patience`` is how many times of the limit may pass. Who writes or asks has one; a segment's index, which is built long after
-its rows were acknowledged, has more, so that it does not run out of time where the writer did not
-(:mod:`cratepy.storage.text.analyzers` says what happens if it does).
+``patience`` multiplies the time limit. Writes and queries use 1. A segment's index is built long after its rows were
+acknowledged and uses more, so that it does not time out where the write did not (:mod:`cratepy.storage.text.analyzers`
+says what happens if it does).
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from cratepy.errors import BadRequest
 from cratepy.functions.pattern_sizes import compile_bounded
 from cratepy.functions.timed_matches import match_within
 
-#: What calling an expression may take beside its text.
+#: The free time allowance for one regex call, in addition to the allowance per character.
 _CALL_S: Final = 0.000_005
 _FLAGS: Final = {
     "CASE_INSENSITIVE": regex.I,
@@ -41,11 +40,11 @@ _clock: Final = SystemClock()
 
 
 class AnalysisTooCostly(BadRequest):
-    """A text that an analyzer cannot be asked to split."""
+    """Analyzing a string exceeds the limit on time, tokens or characters."""
 
 
 class _Spent:
-    """What one text may still cost."""
+    """The remaining time, tokens and characters for analyzing one string."""
 
     __slots__ = ("characters", "seconds", "tokens")
 
@@ -60,7 +59,7 @@ _spent: ContextVar[_Spent | None] = ContextVar("spent", default=None)
 
 @contextlib.contextmanager
 def bounded_analysis(*, patience: float = 1.0) -> Iterator[None]:
-    """The analysis of one text."""
+    """Make all analysis steps inside this context share one budget. ``patience`` multiplies its time limit."""
     token = _spent.set(_Spent(patience))
     try:
         yield
@@ -69,7 +68,10 @@ def bounded_analysis(*, patience: float = 1.0) -> Iterator[None]:
 
 
 def bounded(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
-    """All of ``made``, counted. Raises AnalysisTooCostly."""
+    """Collect tokens into a list and charge their number and length to the budget.
+
+    Raise AnalysisTooCostly if it runs out.
+    """
     spent = _spent.get() or _Spent(1.0)
     found: list[_T] = []
     tokens, characters = spent.tokens, spent.characters
@@ -86,12 +88,12 @@ def bounded(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
 
 
 class Expression:
-    """A pattern of a user, or one made of a user's words."""
+    """A user-supplied regular expression whose matching is charged to the analysis budget."""
 
     __slots__ = ("_pattern", "groups", "pattern")
 
     def __init__(self, pattern: str, flags: str = "") -> None:
-        """Raises BadRequest for what is no regular expression."""
+        """Compile a pattern with Java's flag names separated by ``|``. Raise BadRequest if either is invalid."""
         value = 0
         for flag in flags.split("|"):
             if flag and flag not in _FLAGS:
@@ -100,12 +102,12 @@ class Expression:
         try:
             self._pattern = compile_bounded(pattern, value)[0]
         except regex.error as error:
-            raise BadRequest(f"pattern {pattern!r} is no regular expression: {error}") from None
+            raise BadRequest(f"pattern {pattern!r} is not a valid regular expression: {error}") from None
         self.pattern = pattern
         self.groups: int = self._pattern.groups
 
     def matches(self, text: str) -> list[regex.Match[str]]:
-        """Raises AnalysisTooCostly."""
+        """Return all matches in the string. Raise AnalysisTooCostly if the budget runs out."""
 
         def find(seconds: float, concurrent: bool) -> list[regex.Match[str]]:
             return bounded(self._pattern.finditer(text, timeout=seconds, concurrent=concurrent), lambda match: 0)
@@ -113,7 +115,7 @@ class Expression:
         return self._limited(find, text)
 
     def split(self, text: str) -> list[str]:
-        """What is between the matches. Raises AnalysisTooCostly."""
+        """Split the string at the matches. Raise AnalysisTooCostly if the budget runs out."""
         parts, end = [], 0
         for found in self.matches(text):
             parts.append(text[end : found.start()])
@@ -121,7 +123,10 @@ class Expression:
         return [*parts, text[end:]]
 
     def replaced(self, text: str, replacement: Callable[[regex.Match[str]], Iterable[str]]) -> str:
-        """The text with parts in the place of each match. Raises AnalysisTooCostly."""
+        """Replace each match by the strings that ``replacement`` yields.
+
+        Raise AnalysisTooCostly if the budget runs out.
+        """
         matches = self.matches(text)
         if not matches:
             return text
@@ -137,7 +142,10 @@ class Expression:
         return "".join(bounded(parts(), len))
 
     def template(self, replacement: str) -> Callable[[regex.Match[str]], list[str]]:
-        """Makes a replacement with ``$1`` for groups. Raises BadRequest if the pattern has not so many."""
+        """Compile a replacement string with ``$1`` references into a function for :meth:`replace`.
+
+        Raises BadRequest if it refers to a group that the pattern does not have.
+        """
         parts: list[str | int] = [
             int(part) if at % 2 else part for at, part in enumerate(_REFERENCE.split(replacement)) if part
         ]
@@ -149,6 +157,7 @@ class Expression:
         return lambda found: [part if isinstance(part, str) else found.group(part) or "" for part in parts]
 
     def _limited(self, match: Callable[[float, bool], _T], text: str) -> _T:
+        """Run a match within the remaining time budget, and charge the time that exceeds its free allowance."""
         spent = _spent.get() or _Spent(1.0)
         free = _CALL_S + limits.REGEX_CHARACTER_S * len(text)
         left = spent.seconds + free

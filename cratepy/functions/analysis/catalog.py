@@ -1,10 +1,10 @@
-"""The analyzers by name: CrateDB's built-in ones, and custom ones checked.
+"""Defines CrateDB's built-in analyzers, looks analyzers up by name, and validates custom ones.
 
-In: names, settings, the custom analyzers of a table. Out: an :class:`~cratepy.model.search.AnalyzerDefinition`: every
-analyzer, built-in or not, is char filters, a tokenizer and token filters, and is built one way.
+Every analyzer, built-in or custom, is an :class:`~cratepy.model.search.AnalyzerDefinition` of char filters, a tokenizer
+and token filters.
 
-Deviations from Lucene's analyzers: stemmers are Snowball's where Lucene has a lighter one; languages without a stemmer in
-the index (see :mod:`cratepy.functions.analysis.languages`) only get ``standard`` and what else is known of them.
+Differences from Lucene: stemmers are Snowball's even where Lucene has a lighter one, and a language without a stemmer
+in the index (see :mod:`cratepy.functions.analysis.languages`) gets ``standard`` plus whichever of its filters exist.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ _LOWERCASE: Final[tuple[str, _Settings]] = ("lowercase", ())
 
 
 def _language(name: str) -> AnalyzerDefinition:
+    """Build the definition of the built-in analyzer for a language."""
     filters: list[tuple[str, _Settings]] = []
     if name in ELISIONS:
         filters.append(("elision", (("articles", ",".join(ELISIONS[name])),)))
@@ -53,7 +54,7 @@ _STANDARD: Final = AnalyzerDefinition(name="standard", token_filters=(_LOWERCASE
 _ENGLISH_STOP: Final[tuple[str, _Settings]] = ("stop", (("stopwords", "_english_"),))
 _KEYWORD: Final = AnalyzerDefinition(name="keyword", tokenizer="keyword")
 
-#: Name → definition. ``extend_builtin`` makes variants with parameters.
+#: The built-in analyzers by name. ``extend_builtin`` derives variants with parameters.
 BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
     "standard": _STANDARD,
     "default": msgspec.structs.replace(_STANDARD, name="default"),
@@ -72,14 +73,14 @@ BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
     **{name: _language(name) for name in LANGUAGES},
 }
 
-#: What CREATE ANALYZER may name.
+#: The names that CREATE ANALYZER accepts.
 TOKENIZER_NAMES: Final = tuple(sorted(TOKENIZERS))
 TOKEN_FILTER_NAMES: Final = tuple(sorted(TOKEN_FILTERS))
 CHAR_FILTER_NAMES: Final = tuple(sorted(CHAR_FILTERS))
 
 
 def find_analyzer(name: str | None, custom: Iterable[AnalyzerDefinition] = ()) -> AnalyzerDefinition | None:
-    """The definition of an analyzer, or None: nobody knows it. No name means ``standard``."""
+    """Return the custom or built-in analyzer with this name, or None if there is none. No name means ``standard``."""
     name = DEFAULT_ANALYZER if name is None else name
     for definition in custom:
         if definition.name == name:
@@ -88,7 +89,7 @@ def find_analyzer(name: str | None, custom: Iterable[AnalyzerDefinition] = ()) -
 
 
 def analyzer_of_column(name: str | None, column: str, custom: Iterable[AnalyzerDefinition] = ()) -> AnalyzerDefinition:
-    """As :func:`find_analyzer`; raises SQLParseError as CREATE TABLE does."""
+    """Return the analyzer with this name, or raise CREATE TABLE's SQLParseError that names the column."""
     found = find_analyzer(name, custom)
     if found is None:
         raise SQLParseError(f'Analyzer "{name}" not found for column "{column}"')
@@ -96,7 +97,7 @@ def analyzer_of_column(name: str | None, column: str, custom: Iterable[AnalyzerD
 
 
 def extend_builtin(name: str, base: str, settings: Mapping[str, str]) -> AnalyzerDefinition:
-    """``CREATE ANALYZER name EXTENDS base WITH (settings)`` of a built-in one, which only takes parameters."""
+    """Build the analyzer for ``CREATE ANALYZER name EXTENDS base WITH (settings)``, where ``base`` is built in."""
     found = BUILTIN_ANALYZERS[base]
     kept = tuple(settings.items())
     tokenizer_settings: list[tuple[str, str]] = list(found.tokenizer_settings)
@@ -132,7 +133,9 @@ def extend_builtin(name: str, base: str, settings: Mapping[str, str]) -> Analyze
 
 
 def check_analyzer(definition: AnalyzerDefinition) -> None:
-    """Raises BadRequest or UnsupportedFeature if the parts of a custom analyzer are not known or cannot be."""
+    """Raise BadRequest or UnsupportedFeature if an analyzer's tokenizer or filters are unknown or have invalid
+    settings.
+    """
     tokenizer(definition)
     for filters in (definition.token_filters, definition.char_filters):
         if len(filters) > limits.ANALYZER_FILTERS_MAX:
@@ -146,6 +149,7 @@ def check_analyzer(definition: AnalyzerDefinition) -> None:
 
 
 def tokenizer(definition: AnalyzerDefinition) -> Split:
+    """Build the function that splits a string for an analyzer. Raise UnsupportedFeature for an unknown tokenizer."""
     settings = dict(definition.tokenizer_settings)
     name = tokenizer_kind(definition)
     make = TOKENIZERS.get(name)
@@ -155,7 +159,10 @@ def tokenizer(definition: AnalyzerDefinition) -> Split:
 
 
 def may_be_costly(definition: AnalyzerDefinition) -> bool:
-    """Whether a text may cost more than its length says: see :mod:`cratepy.functions.analysis.bounds`."""
+    """Return True if the analyzer's cost may grow faster than the length of its input, so that it needs a budget.
+
+    See :mod:`cratepy.functions.analysis.bounds`.
+    """
     settings = dict(definition.tokenizer_settings)
     if tokenizer_kind(definition) in COSTLY_TOKENIZERS and ("pattern" in settings or definition.tokenizer != "pattern"):
         return True
@@ -165,6 +172,6 @@ def may_be_costly(definition: AnalyzerDefinition) -> bool:
 
 
 def tokenizer_kind(definition: AnalyzerDefinition) -> str:
-    """The tokenizer's built-in kind: custom ones name it as their ``type``."""
+    """Return the name of the built-in tokenizer that an analyzer uses. A custom tokenizer names it as its ``type``."""
     name = dict(definition.tokenizer_settings).get("type", definition.tokenizer)
     return TOKENIZER_ALIASES.get(name, name)

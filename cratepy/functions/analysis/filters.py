@@ -1,8 +1,8 @@
-"""Token filters and char filters: what happens to the words of a text, and to the text before.
+"""Implements the token filters, which transform tokens, and the char filters, which transform the text before that.
 
-In: a filter's name and settings. Out: either a :class:`NativeFilter`, which the index itself applies (fast), or a function
-over tokens. Source: Lucene's token filters by behaviour, CrateDB's names. A filter of CrateDB that is not here is refused by
-name: a filter that silently did nothing would make another index than asked for.
+A token filter is either a :class:`NativeFilter`, which the index applies itself and is fast, or a Python function over
+tokens. The names are CrateDB's and the behaviour is Lucene's. A CrateDB filter that is missing here is rejected,
+because ignoring it would build a different index than the user asked for.
 """
 
 from __future__ import annotations
@@ -29,13 +29,16 @@ from cratepy.records import dataclass
 
 #: Distinct words of a synonym or stop filter.
 WORDS_MAX: Final = 10_000
-#: What all words of a synonym filter become, together: a thousand words that stand for each other are a million.
+#: The total expansions of a synonym filter. A thousand mutual synonyms are a million expansions.
 _SYNONYMS_MAX: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
 class NativeFilter:
-    """A filter the index applies. ``words``: what ``stop`` drops; ``language``: of ``stop`` and ``stemmer``."""
+    """A filter that the index applies itself.
+
+    ``words`` are stop words, and ``language`` is for ``stop`` and ``stemmer``.
+    """
 
     kind: Literal["lowercase", "ascii_fold", "stop", "stemmer"]
     language: str = ""
@@ -47,7 +50,7 @@ CharFilter = Callable[[str], str]
 
 
 def token_filter(name: str, settings: Settings) -> NativeFilter | TokenFilter:
-    """Raises UnsupportedFeature for a name that is not here, BadRequest for settings that cannot be."""
+    """Build a token filter. Raise UnsupportedFeature for an unknown name, and BadRequest for invalid settings."""
     name = settings.get("type", name)
     name = FILTER_ALIASES.get(name, name)
     make = TOKEN_FILTERS.get(name)
@@ -66,10 +69,10 @@ def char_filter(name: str, settings: Settings) -> CharFilter:
 
 @dataclass(frozen=True, slots=True)
 class EachWord:
-    """A filter that changes each word for itself; one that becomes empty is dropped."""
+    """A token filter that transforms each token independently and drops those that become empty."""
 
     change: Callable[[str], str]
-    #: It never makes a word empty or puts a blank into it.
+    #: True if the change never empties a token or puts a space into it.
     keeps_words: bool = False
 
     def __call__(self, tokens: list[Token]) -> list[Token]:
@@ -121,7 +124,7 @@ def stemmer_filter(settings: Settings) -> NativeFilter:
 
 
 def _counted(tokens: Iterable[Token]) -> list[Token]:
-    """Of a filter that makes more of a token than one."""
+    """Collect the output of a filter that multiplies tokens, charging it to the analysis budget."""
     return bounded(tokens, lambda token: len(token.text))
 
 
@@ -193,7 +196,10 @@ def _shingle(settings: Settings) -> TokenFilter:
 
 
 def _synonym(settings: Settings) -> TokenFilter:
-    """Solr's rules: ``a, b, c`` stand for each other, ``a, b => c`` replaces. Words only, no phrases."""
+    """Build a synonym filter from Solr's rules: ``a, b, c`` are equivalent, and ``a, b => c`` replaces.
+
+    Only single words are supported, not phrases.
+    """
     ignore_case = boolean(settings, "ignore_case", False)
     table: dict[str, dict[str, None]] = {}
     rules = [
@@ -236,6 +242,7 @@ def _elision(settings: Settings) -> TokenFilter:
 
 
 def elide(articles: Sequence[str]) -> TokenFilter:
+    """Build a filter that strips these articles and their apostrophe from the start of tokens, as in "l'avion"."""
     known = {article.lower() for article in articles}
 
     def change(text: str) -> str:
@@ -246,11 +253,13 @@ def elide(articles: Sequence[str]) -> TokenFilter:
 
 
 def _apostrophe(text: str) -> str:
+    """Remove the first apostrophe and everything after it."""
     at = min((place for mark in "'\u2019" if (place := text.find(mark)) >= 0), default=-1)
     return text[:at] if at >= 0 else text
 
 
 def _classic(text: str) -> str:
+    """Remove a trailing possessive ``'s``, or the dots of an acronym."""
     if text.endswith(("'s", "'S")):
         return text[:-2]
     return text.replace(".", "") if re.fullmatch(r"(?:[^\W\d_]\.)+[^\W\d_]?", text) else text
@@ -270,7 +279,7 @@ def _german(text: str) -> str:
     )
 
 
-#: By CrateDB's names.
+#: The token filter factories by CrateDB's names.
 TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilter]]] = {
     "standard": lambda settings: _each(str),
     "lowercase": lambda settings: NativeFilter("lowercase"),
@@ -309,16 +318,16 @@ TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilte
     "cjk_bigram": lambda settings: cjk_bigrams,
     "fingerprint": lambda settings: _fingerprint,
 }
-#: Those that use expressions of a user, or make more of a word than one.
+#: The filters that run user-supplied patterns or produce several tokens from one.
 COSTLY_FILTERS: Final = frozenset({"pattern_replace", "mapping", "ngram", "edge_ngram", "shingle", "synonym"})
-#: Other spellings that CrateDB takes.
+#: Other spellings that CrateDB accepts.
 FILTER_ALIASES: Final[Mapping[str, str]] = {
     "nGram": "ngram", "edgeNGram": "edge_ngram", "porterStem": "porter_stem",
 }  # fmt: skip
 
 
 def cjk_bigrams(tokens: list[Token]) -> list[Token]:
-    """Neighbouring ideographs as pairs; one that stands alone stays."""
+    """Combine adjacent CJK characters into overlapping pairs. An isolated character stays as it is."""
     result: list[Token] = []
     run: list[Token] = []
 
@@ -341,7 +350,7 @@ def cjk_bigrams(tokens: list[Token]) -> list[Token]:
 
 
 def _fingerprint(tokens: list[Token]) -> list[Token]:
-    """All distinct words, sorted, as one token."""
+    """Return a single token that holds all distinct tokens in sorted order."""
     words = sorted({token.text for token in tokens})
     return [Token(" ".join(words), 0)] if words else []
 

@@ -1,7 +1,7 @@
-"""What is known about languages: stemmers, stop words.
+"""Lists the stemmers, stop words and elisions of each language.
 
-The index (tantivy) brings Snowball's stemmers and stop-word lists for some languages; the others of CrateDB are analyzed as
-``standard`` does. English stop words are Lucene's: a short list that keeps pronouns.
+The index (tantivy) has Snowball's stemmers and stop-word lists for some languages. CrateDB's other languages are
+analyzed like ``standard``. The English stop words are Lucene's short list, which keeps pronouns.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ LANGUAGES: Final = (
     "english", "finnish", "french", "galician", "german", "greek", "hindi", "hungarian", "indonesian", "italian", "latvian",
     "lithuanian", "norwegian", "persian", "portuguese", "romanian", "russian", "sorani", "spanish", "swedish", "turkish", "thai",
 )  # fmt: skip
-#: Articles that run into the word behind them.
+#: Articles that are joined to the following word by an apostrophe.
 ELISIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "french": ("l", "m", "t", "qu", "n", "s", "j", "d", "c", "jusqu", "quoiqu", "lorsqu", "puisqu"),
     "italian": (

@@ -1,7 +1,7 @@
-"""HTML without its tags, as Lucene's char filter leaves it.
+"""Removes HTML tags and decodes entities, as Lucene's ``html_strip`` char filter does.
 
-In: any text. Out: the words of it, entities decoded. A module of its own because a single expression for it takes quadratic time for
-texts made to that end: each begin of a script looked for an end behind it.
+A single regular expression would take quadratic time on crafted input, because it would search for a closing tag from
+every opening script tag.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-#: A comment's or a script's begin, or a tag that parts words. Neither looks further than to the next bracket.
+#: The start of a comment, script or style, or a tag that separates words. None of them scans past the next bracket.
 _BLOCK_TAGS: Final = re.compile(
     r"<!--|<(script|style)\b[^<>]*>|</?(?:p|br|div|li|ul|ol|h[1-6]|tr|td|th|table|hr|pre)\b[^<>]*>", re.I
 )
@@ -22,7 +22,7 @@ _TAGS: Final = re.compile(r"</?[A-Za-z!?][^<>]*>")
 
 
 def _without_blocks(text: str) -> str:
-    """Scripts, styles and comments, and tags that part words, as line ends. Takes linear time for any text."""
+    """Replace scripts, styles, comments and word-separating tags by newlines, in linear time."""
     parts: list[str] = []
     done = at = 0
     open_ended: set[str] = set()
@@ -32,7 +32,7 @@ def _without_blocks(text: str) -> str:
             kind = (found.group(1) or "").lower()
             end = None if kind in open_ended else _ENDS[kind].search(text, at)
             if end is None:
-                # Nor is there one behind any later begin, so nobody looks again.
+                # No later opening tag of this kind can have an end either, so do not search again.
                 open_ended.add(kind)
                 continue
             at = end.end()
@@ -42,7 +42,7 @@ def _without_blocks(text: str) -> str:
 
 
 def without_markup(text: str) -> str:
-    """The char filter ``html_strip``."""
-    from html import unescape  # a table of 2,000 names
+    """Remove the HTML tags from a string and decode its entities."""
+    from html import unescape  # imported late, because it loads a table of 2,000 names
 
     return unescape(_TAGS.sub("", _without_blocks(text)))

@@ -1,8 +1,8 @@
-"""The options of MATCH, parsed and checked: ``USING kind WITH (option = value, …)``.
+"""Parses and validates the options of MATCH: ``USING kind WITH (option = value, …)``.
 
-In: the kind and options as texts. Out: :class:`MatchOptions`, or an error in CrateDB's words. Source: CrateDB's MATCH
-predicate; Elasticsearch 7 for ``fuzziness`` and ``minimum_should_match``. Accepted without effect, because they only choose
-between ways to the same rows: ``cutoff_frequency``, ``rewrite``, ``fuzzy_rewrite``.
+Options and error messages follow CrateDB's MATCH predicate, and Elasticsearch 7 for ``fuzziness`` and
+``minimum_should_match``. ``cutoff_frequency``, ``rewrite`` and ``fuzzy_rewrite`` are accepted and ignored, because they
+only choose how the same rows are found.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from cratepy.errors import BadRequest
 from cratepy.records import dataclass
 
 KINDS: Final = ("best_fields", "most_fields", "cross_fields", "phrase", "phrase_prefix")
-#: Lucene's ``FuzzyQuery.defaultMaxExpansions``, and our bound.
+#: Lucene's ``FuzzyQuery.defaultMaxExpansions``, and our limit.
 _EXPANSIONS_DEFAULT: Final = 50
 _EXPANSIONS_MAX: Final = 1_024
 _SLOP_MAX: Final = 1_000_000
-#: Scores are 32-bit floats; products of two boosts stay far from their end.
+#: Scores are 32-bit floats. The product of two such boosts stays well within their range.
 BOOST_MAX: Final = 1e9
 _WORDS: Final = ("best_fields", "most_fields", "cross_fields")
 _PHRASES: Final = ("phrase", "phrase_prefix")
@@ -53,7 +53,8 @@ class MatchOptions:
     boost: float = 1.0
     is_and: bool = False
     minimum_should_match: str | None = None
-    #: Edits: None (exact words), ``AUTO`` as the two lengths from which 1 and 2 edits are allowed, or (0, 0) … as given.
+    #: None for exact matching, a fixed edit distance, or for ``AUTO`` the word lengths from which 1 and 2 edits are
+    #: allowed.
     fuzziness: int | tuple[int, int] | None = None
     prefix_length: int = 0
     has_transpositions: bool = False
@@ -63,7 +64,7 @@ class MatchOptions:
     matches_all_without_terms: bool = False
 
     def edits(self, word: str) -> int:
-        """How many edits may lie between a word of the query and a word found."""
+        """Return the edit distance that is allowed for a word of the query."""
         match self.fuzziness:
             case None:
                 return 0
@@ -74,12 +75,15 @@ class MatchOptions:
 
 
 def match_options(kind: str | None, options: Sequence[tuple[str, str]]) -> MatchOptions:
-    """Raises BadRequest for a kind, an option or a value that nobody knows."""
+    """Parse the match type and options of a MATCH. Raise BadRequest for an unknown type, option or value."""
     return _match_options(kind, tuple(options))
 
 
 def check_option_names(kind: str | None, names: Sequence[str]) -> str:
-    """The kind in lower case. Raises BadRequest for a kind or an option that nobody knows, and for one that is not of the kind."""
+    """Validate the match type and the option names, and return the type in lower case.
+
+    Raises BadRequest for an unknown type or option, or an option that does not apply to the type.
+    """
     kind = "best_fields" if kind is None else kind.lower()
     if kind not in KINDS:
         raise BadRequest(f"invalid MATCH type '{kind}' for type 'text'")
@@ -138,7 +142,7 @@ def _number(given: dict[str, str], name: str, default: float, *, low: float, hig
 
 
 def _choice(given: dict[str, str], name: str, values: tuple[str, str]) -> str:
-    """The first is the default."""
+    """Return the lowercased value of an option that must be one of ``values``. The first is the default."""
     text = given.get(name, values[0])
     if text.lower() not in values:
         raise _invalid(name, text)
@@ -159,13 +163,14 @@ def _fuzziness(given: dict[str, str]) -> int | tuple[int, int] | None:
         value = float(text)
     except ValueError:
         raise _invalid("fuzziness", text) from None
-    # More than two edits were never possible; Elasticsearch takes bigger numbers as two.
+    # More than two edits are not supported. Elasticsearch also treats larger numbers as two.
     if not value >= 0:
         raise _invalid("fuzziness", text)
     return int(min(value, 2.0))
 
 
 def _minimum(given: dict[str, str]) -> str | None:
+    """Return the validated ``minimum_should_match`` specification, or None if it is not set."""
     text = given.get("minimum_should_match")
     if text is None:
         return None
@@ -179,7 +184,10 @@ def _minimum(given: dict[str, str]) -> str | None:
 
 
 def minimum_count(specification: str, clauses: int) -> int:
-    """How many of so many optional clauses must match: ``2``, ``-1``, ``75%``, ``-25%``, ``3<90%``, ``2<-25% 9<-3``."""
+    """Return how many of the optional clauses must match under a ``minimum_should_match`` specification.
+
+    Examples: ``2``, ``-1``, ``75%``, ``-25%``, ``3<90%``, ``2<-25% 9<-3``.
+    """
     chosen = specification
     if "<" in specification:
         chosen = str(clauses)

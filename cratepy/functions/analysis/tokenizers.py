@@ -1,11 +1,11 @@
-"""Tokenizers: a text as the words in it.
+"""Implements the tokenizers, which split a string into tokens with consecutive positions.
 
-In: text, settings. Out: tokens in order; unless said otherwise each takes the next position. Source: Lucene's tokenizers
-by behaviour; ``standard`` follows Unicode Annex 29, "Word boundaries", as Lucene's does: words keep inner ``'``, ``.`` and
-``:`` between letters, numbers keep inner ``.`` and ``,``, ideographs and Hiragana stand alone, Katakana, Thai, Lao, Khmer
-and Burmese runs stay together (no dictionary), emoji are tokens. Tokens longer than 255 characters are cut, as in Lucene.
+They behave like Lucene's. ``standard`` follows Unicode Annex 29, "Word boundaries": words keep ``'``, ``.`` and ``:``
+between letters, numbers keep inner ``.`` and ``,``, each ideograph and Hiragana character is a token, runs of Katakana,
+Thai, Lao, Khmer and Burmese stay together, and emoji are tokens. Tokens longer than 255 characters are split, as in
+Lucene.
 
-Not yet: Unicode's rule for the Hebrew double quote; dictionaries for Thai.
+Not supported: Unicode's rule for the Hebrew double quote, and dictionary-based segmentation of Thai.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from cratepy.functions.analysis.bounds import Expression, bounded
 
 #: Lucene's default ``max_token_length`` in characters.
 TOKEN_CHARS_MAX: Final = 255
-#: Lucene's n-gram tokenizers by default.
+#: The default minimum and maximum sizes of Lucene's n-gram tokenizers.
 _GRAM_DEFAULTS: Final = {"ngram": (1, 2), "edge_ngram": (1, 2)}
-#: A bound for CREATE ANALYZER: every position of a text gives this many tokens.
+#: The largest difference between max_gram and min_gram. Every position of a string yields about that many tokens.
 _GRAM_SPAN_MAX: Final = 32
 
 
@@ -32,13 +32,13 @@ class Token(NamedTuple):
 
 
 Settings = Mapping[str, str]
-#: What splits a text. Two tokens with one position stand for each other.
+#: A function that splits a string into tokens.
 Split = Callable[[str], list[str]]
 
 _ALONE: Final = "\u2e80-\u2fdf\u3005-\u3007\u3021-\u3029\u3038-\u303b\u3041-\u309f\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"
 _KATAKANA: Final = "\u30a1-\u30fa\u30fc-\u30ff\u31f0-\u31ff\uff66-\uff9f"
 _SOUTH_EAST: Final = "\u0e01-\u0e4e\u0e80-\u0ecf\u0edc-\u0eff\u1000-\u103f\u1050-\u109f\u1780-\u17dd"
-#: What extends the character before it: combining marks, variation selectors, joiners.
+#: Characters that extend the preceding one: combining marks, variation selectors and joiners.
 _EXTEND: Final = (
     "\u0300-\u036f\u0483-\u0489\u0591-\u05bd\u05bf\u05c1\u05c2\u05c4\u05c5\u0610-\u061a\u064b-\u065f\u0670\u06d6-\u06dc"
     "\u0900-\u0903\u093a-\u094f\u0981-\u0983\u09bc-\u09cd\u0a01-\u0a4d\u0a81-\u0acd\u0b01-\u0b4d\u0b82-\u0bcd\u0c00-\u0c4d"
@@ -66,12 +66,12 @@ _STANDARD: Final = (
     f"|[\U0001f1e6-\U0001f1ff]{{2}}"
     f"|{_PICTURE}{_MODIFIER}*(?:\u200d{_PICTURE}{_MODIFIER}*)*"
 )
-#: The same for texts that are ASCII only: six times as fast.
+#: The same pattern for ASCII-only strings, which is six times as fast.
 _STANDARD_ASCII: Final = re.compile(r"(?:_*+(?:[A-Za-z]++(?:['.:][A-Za-z]++)*+|[0-9]++(?:['.,;][0-9]++)*+))++_*+")
 _LETTERS: Final = re.compile(r"[^\W\d_]+")
 _NOT_BLANK: Final = re.compile(r"\S+")
 _URL_OR_EMAIL: Final = (
-    # Schemes and names have bounds: a pattern that looks ahead for ever at every place takes hours for some texts.
+    # Schemes and names are limited in length. Unbounded look-ahead at every position takes hours on some inputs.
     r"[A-Za-z][A-Za-z0-9+.-]{0,31}+://[^\s<>\"']++|[A-Za-z0-9._%+-]{1,64}+@[A-Za-z0-9-]++(?:\.[A-Za-z0-9-]++)++|"
     + _STANDARD
 )
@@ -83,7 +83,7 @@ def split_standard(text: str) -> list[str]:
 
 @functools.cache
 def _compiled(pattern: str) -> re.Pattern[str]:
-    """At first use: the sets of characters take 20 ms each to compile."""
+    """Compile a pattern on first use and cache it. Each of the large character sets takes 20 ms to compile."""
     return re.compile(pattern)
 
 
@@ -96,7 +96,7 @@ def split_blanks(text: str) -> list[str]:
 
 
 def cut_long(tokens: list[str], chars_max: int = TOKEN_CHARS_MAX) -> list[str]:
-    """Tokens above the limit in pieces, as Lucene gives them."""
+    """Split the tokens that are longer than ``chars_max`` into pieces, as Lucene does."""
     if all(len(token) <= chars_max for token in tokens):
         return tokens
     return [token[at : at + chars_max] for token in tokens for at in range(0, len(token), chars_max)]
@@ -210,7 +210,7 @@ def _grams(name: str, settings: Settings) -> Split:
     return split
 
 
-#: By CrateDB's names. ``classic`` and ``thai`` split as ``standard`` does.
+#: The tokenizer factories by CrateDB's names. ``classic`` and ``thai`` behave like ``standard``.
 TOKENIZERS: Final[Mapping[str, Callable[[Settings], Split]]] = {
     "standard": _standard,
     "classic": _standard,
@@ -228,11 +228,12 @@ TOKENIZERS: Final[Mapping[str, Callable[[Settings], Split]]] = {
     "path_hierarchy": _path_hierarchy,
     "char_group": _char_group,
 }
-#: Those that use expressions of a user, or make more of a text than it has (``pattern`` without a pattern does not).
+#: The tokenizers that run user-supplied patterns or produce more than their input (``pattern`` only with a custom
+#: pattern).
 COSTLY_TOKENIZERS: Final = frozenset(
     {"pattern", "simple_pattern", "simple_pattern_split", "char_group", "ngram", "edge_ngram", "path_hierarchy"}
 )
-#: Other spellings that CrateDB takes.
+#: Other spellings that CrateDB accepts.
 TOKENIZER_ALIASES: Final[Mapping[str, str]] = {
     "nGram": "ngram", "edgeNGram": "edge_ngram", "PathHierarchy": "path_hierarchy", "plain": "keyword",
 }  # fmt: skip
@@ -242,6 +243,7 @@ TOKENIZER_ALIASES: Final[Mapping[str, str]] = {
 
 
 def whole_number(settings: Settings, name: str, default: int, *, low: int, high: int) -> int:
+    """Return an integer setting or its default. Raise BadRequest if it is not a number from ``low`` to ``high``."""
     text = settings.get(name)
     if text is None:
         return default
@@ -264,7 +266,7 @@ def boolean(settings: Settings, name: str, default: bool) -> bool:
 
 
 def listed(text: str) -> list[str]:
-    """The items of a setting that is a list: a JSON-like ``[a, b]`` or ``a,b``; empty ones are left out."""
+    """Parse a list setting, written as ``[a, b]`` or ``a,b``, dropping empty items."""
     text = text.strip()
     if text.startswith("[") and text.endswith("]"):
         text = text[1:-1]
@@ -272,6 +274,7 @@ def listed(text: str) -> list[str]:
 
 
 def gram_sizes(settings: Settings, default: tuple[int, int]) -> tuple[int, int]:
+    """Return the validated ``min_gram`` and ``max_gram`` settings."""
     low = whole_number(settings, "min_gram", default[0], low=1, high=TOKEN_CHARS_MAX)
     high = whole_number(settings, "max_gram", max(default[1], low), low=1, high=TOKEN_CHARS_MAX)
     if high < low:

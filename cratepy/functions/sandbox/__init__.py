@@ -1,1 +1,5 @@
-"""Runs the functions that users write, in processes that can do nothing but compute."""
+"""Runs user-defined functions in sandboxed processes that can only compute.
+
+Start with ``calls.py``, which converts arguments and results. ``processes.py`` pools the processes, and ``worker.py``
+is the program that runs in them.
+"""

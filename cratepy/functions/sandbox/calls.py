@@ -1,4 +1,4 @@
-"""Brings arguments to a user's function and its results back. Nothing that comes from its process is trusted."""
+"""Sends arguments to a user-defined function and converts its results. Nothing from its process is trusted."""
 
 from __future__ import annotations
 
@@ -22,17 +22,20 @@ from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, innermost
 
 _PROCESSES: Final = Processes()
-#: Kinds of which every Arrow value is a SQL value. Results of others come as JSON and are cast.
+#: The type kinds for which every Arrow value is a valid SQL value. Other results are returned as JSON and cast.
 _PLAIN: Final = NUMERIC_KINDS - {"numeric"} | TIMESTAMP_KINDS | {"boolean", "text", "date"}
 
 
 def check_function(function: UserFunction) -> None:
-    """Raises ScriptFailed if the source does not define it."""
+    """Compile a user-defined function in a sandbox. Raise ScriptFailed if its source does not define it."""
     _ask(function, None, lambda: None)
 
 
 def call_function(function: UserFunction, arrays: Sequence[pa.Array], count: int, check: Check) -> pa.Array:
-    """The results for so many rows, in flight. The arguments of an aggregate are lists."""
+    """Run a user-defined function on ``count`` rows, and return the results in the execution representation.
+
+    The arguments of an aggregate are list arrays. ``check`` raises to cancel the call.
+    """
     types, wanted = argument_types(function), stored_type(function.result)
     if function.language == "python":
         columns = [array.cast(stored_type(kind)) for array, kind in zip(arrays, types, strict=True)]
@@ -56,25 +59,30 @@ def call_function(function: UserFunction, arrays: Sequence[pa.Array], count: int
         raise ConversionError(f"Function {function.name}: {error.message}") from error
     except (ValueError, TypeError, AttributeError, OSError, RecursionError, OverflowError, pa.ArrowException) as error:
         raise ScriptFailed(
-            f"Function {function.name} gave no values of type {function.result.name}: {error}"
+            f"Function {function.name} did not return values of type {function.result.name}: {error}"
         ) from error
     if len(found) != count:
-        raise ScriptFailed(f"Function {function.name} gave {len(found)} values for {count} rows")
+        raise ScriptFailed(f"Function {function.name} returned {len(found)} values for {count} rows")
     return found.cast(arrow_type(function.result))
 
 
 def _numbers_or_values(array: pa.Array, kind: DataType) -> list[Any]:
-    """JavaScript gets a numeric as a number, and JSON parsed."""
+    """Convert a column to values for a JavaScript function, which gets numerics as numbers and JSON already parsed."""
     values = from_arrow(array, kind)
     return [value and msgspec.Raw(value) for value in values] if kind.kind in ("numeric", "json", "jsonb") else values
 
 
 def _gives_json(function: UserFunction) -> bool:
+    """Return True if the function's results come back as JSON instead of Arrow."""
     inner = innermost(function.result)
     return function.language != "python" or inner.kind not in _PLAIN or inner.length is not None
 
 
 def _ask(function: UserFunction, request: bytes | None, check: Check) -> bytes:
+    """Send a request to the function's process and return the reply. With no request, only compile the function.
+
+    Raises UnsupportedFeature on the main thread, because the call would block the event loop.
+    """
     if threading.current_thread() is threading.main_thread():
         raise UnsupportedFeature(f"Function {function.name} cannot be used in this place")
     try:
@@ -85,6 +93,7 @@ def _ask(function: UserFunction, request: bytes | None, check: Check) -> bytes:
 
 @functools.lru_cache(maxsize=limits.FUNCTION_PROCESSES_MAX)
 def _definition(function: UserFunction) -> bytes:
+    """Serialize the definition and limits that a worker process receives as its first message."""
     if function.language == "javascript" and importlib.util.find_spec("quickjs") is None:
         raise UnsupportedFeature(
             "Functions in JavaScript need an extra on every node: pip install 'cratepy[javascript]'"

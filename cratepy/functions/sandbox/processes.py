@@ -1,4 +1,7 @@
-"""Starts, asks and ends the processes of users' functions (:mod:`cratepy.functions.sandbox.worker`). Callers wait: never the event loop."""
+"""Starts, calls and stops the processes of user-defined functions (:mod:`cratepy.functions.sandbox.worker`).
+
+Calls block, so they must never run on the event loop.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +20,11 @@ from cratepy import limits
 from cratepy.errors import ScriptFailed, ScriptStopped
 
 _WORKER: Final = Path(__file__).with_name("worker.py")
-#: Nothing of the node's environment, which may hold secrets. One thread, and an allocator that reserves nothing ahead.
+#: A minimal environment, because the node's may hold secrets. It selects one thread and an allocator that reserves
+#: nothing.
 _ENVIRONMENT: Final = {"PATH": os.defpath, "OMP_NUM_THREADS": "1", "ARROW_DEFAULT_MEMORY_POOL": "system", "TZ": "UTC"}
 
-#: Raises if the answer is not wanted any more.
+#: A callback that raises if the statement was cancelled.
 Check = Callable[[], None]
 
 
@@ -44,6 +48,10 @@ class _Process:
         return time.monotonic() < self.used_until and self._process.poll() is None
 
     def ask(self, request: bytes, check: Check) -> bytes:
+        """Send one request and return the reply's payload.
+
+        Raises ScriptFailed for an error in the function, and ScriptStopped if it exceeds a limit.
+        """
         deadline, head = time.monotonic() + limits.FUNCTION_CALL_S, bytearray(4)
 
         def transfer(move: Callable[[memoryview], int], data: bytes | bytearray) -> None:
@@ -80,7 +88,7 @@ class _Process:
 
 
 class Processes:
-    """A process serves one definition, so no function sees the arguments of another."""
+    """A pool of worker processes. Each serves one definition, so no function sees the arguments of another."""
 
     def __init__(self) -> None:
         self._idle: list[_Process] = []
@@ -88,7 +96,11 @@ class Processes:
         self._places = threading.Semaphore(limits.FUNCTION_PROCESSES_MAX)
 
     def ask(self, definition: bytes, request: bytes | None, check: Check) -> bytes:
-        """The reply; without a request the function is only compiled. Raises ScriptFailed."""
+        """Run a request in a process for this definition and return the reply. With no request, only compile the
+        function.
+
+        Waits while all processes are busy. Raises ScriptFailed.
+        """
         while not self._places.acquire(timeout=limits.FUNCTION_POLL_S):
             check()
         process, is_sound = self._take(definition), False
@@ -111,12 +123,14 @@ class Processes:
                 self._keep(process) if is_sound else process.end()
 
     def _take(self, definition: bytes) -> _Process | None:
+        """Remove and return an idle process for this definition, or None."""
         with self._lock:
             found = next((one for one in reversed(self._idle) if one.definition == definition and one.is_usable), None)
             self._idle = [one for one in self._idle if one is not found]
             return found
 
     def _keep(self, process: _Process) -> None:
+        """Return a process to the idle pool, and kill those that are expired or surplus."""
         with self._lock:
             known = [*self._idle, process]
             self._idle = kept = [one for one in known if one.is_usable][-limits.FUNCTION_PROCESSES_MAX :]

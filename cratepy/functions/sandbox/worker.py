@@ -1,8 +1,10 @@
-"""The program in which one user's function runs. It imports nothing of cratepy.
+"""Runs one user-defined function in a sandboxed process. This program imports nothing from cratepy.
 
-Messages go over standard input and output: four bytes of length, then the body. The first is the definition, the others are batches of
-arguments. A reply begins with ``+`` before a result or ``-`` before an error. Before the user's code is looked at, the kernel is told to refuse
-every system call that computing does not need (seccomp(2)): no file, socket or process can be opened from then on.
+Messages go over standard input and output, each with a four-byte length prefix. The first is the definition and the
+rest are batches of arguments. A reply starts with ``+`` for a result or ``-`` for an error.
+
+Before the user's code is loaded, a seccomp(2) filter blocks every system call that computation does not need. From then
+on no file, socket or process can be opened.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ _SYSTEM_CALLS: Final = (
     "read write close poll ppoll mmap munmap mremap mprotect madvise brk futex sched_yield getrandom clock_gettime gettimeofday "
     "rt_sigaction rt_sigprocmask rt_sigreturn sigaltstack restart_syscall getpid gettid exit exit_group"
 )
-#: What functions in Python can import: there are no files later.
+#: The modules that Python functions can import. They are loaded in advance, because files cannot be opened later.
 _MODULES: Final = (
     "base64 bisect calendar cmath collections datetime _strptime decimal difflib fractions functools hashlib heapq html ipaddress itertools "
     "math operator re statistics string struct textwrap unicodedata urllib.parse uuid zlib numpy numpy.ma numpy.fft pyarrow.compute"
@@ -36,11 +38,12 @@ Run = Callable[[bytes], bytes]
 
 
 def _confine(definition: dict[str, Any]) -> None:
+    """Limit this process's memory and CPU time, lower its priority, and install the seccomp filter."""
     import pyseccomp
 
     with open("/proc/self/statm") as sizes:
         mapped = int(sizes.read().split()[0]) * resource.getpagesize()
-    # The bound of CPU time ends a function that loops after its node was killed.
+    # The CPU limit stops a function that keeps looping after its node was killed.
     bounds = {
         resource.RLIMIT_AS: mapped + definition["memory"],
         resource.RLIMIT_CPU: definition["life"],
@@ -57,6 +60,7 @@ def _confine(definition: dict[str, Any]) -> None:
 
 
 def _javascript(definition: dict[str, Any]) -> Run:
+    """Confine the process, load a JavaScript function, and return a callable that runs it on a serialized batch."""
     import quickjs
 
     _confine(definition)
@@ -69,6 +73,7 @@ def _javascript(definition: dict[str, Any]) -> Run:
 
 
 def _python(definition: dict[str, Any]) -> Run:
+    """Confine the process, load a Python function, and return a callable that runs it on a serialized batch."""
     import pyarrow as pa
 
     modules = {name: importlib.import_module(name) for name in _MODULES.split()}
@@ -81,7 +86,7 @@ def _python(definition: dict[str, Any]) -> Run:
         raise NameError(f"the source defines no function {definition['name']}")
 
     def run(request: bytes) -> bytes:
-        # The last column has the type of the result, and no values.
+        # The last column holds only NULLs and carries the result type.
         *arguments, wanted = pa.ipc.open_stream(request).read_next_batch().columns
         if definition["is_aggregate"]:
             result = [
@@ -102,6 +107,7 @@ def _python(definition: dict[str, Any]) -> Run:
 
 
 def _reason(error: BaseException) -> str:
+    """Return the message to send for an exception, or ``memory`` if the process ran out of memory."""
     if isinstance(error, MemoryError) or "out of memory" in str(error):
         return "memory"
     if type(error).__module__ == "_quickjs":
@@ -112,7 +118,7 @@ def _reason(error: BaseException) -> str:
 
 def main() -> None:
     source, sink = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # What the function prints goes nowhere.
+    os.dup2(2, 1)  # Discard whatever the function prints.
     waiting = select.poll()
     waiting.register(source, select.POLLIN)
     run: Run | None = None

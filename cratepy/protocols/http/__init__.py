@@ -1,1 +1,5 @@
-"""HTTP/1.1 with CrateDB's ``/_sql`` endpoint: bytes → requests, results → JSON."""
+"""HTTP/1.1 and CrateDB's ``/_sql`` endpoint.
+
+``requests.py`` parses bytes into requests, ``statements.py`` reads the SQL and arguments from a body, and
+``replies.py`` encodes results as JSON.
+"""

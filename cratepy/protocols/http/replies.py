@@ -1,8 +1,7 @@
-"""Results and errors → HTTP replies, byte for byte as CrateDB's clients know them.
+"""Encodes results and errors as HTTP replies, byte for byte as CrateDB's clients expect them.
 
-In: columns, rows (SQL values or Arrow batches), counts, errors. Out: bytes. Keys stand in CrateDB's order; characters
-outside of the BMP are escaped as surrogate pairs; doubles print in Java's style; NaN and Infinity are strings; objects
-in batches are JSON already and are passed through.
+Keys are in CrateDB's order, characters outside the BMP are escaped as surrogate pairs, doubles use Java's style, and
+NaN and Infinity are strings. Objects in Arrow batches are already JSON and are passed through.
 """
 
 from __future__ import annotations
@@ -40,19 +39,20 @@ def reply(
     extra: str = "",
     is_head: bool = False,
 ) -> bytes:
-    """A whole reply; ``extra`` are further header lines, each ending in CRLF."""
+    """Build a complete HTTP response. ``extra`` holds further header lines, each ending in CRLF."""
     kind = f"content-type: {content_type}\r\n" if content_type else ""
     head = f"HTTP/1.1 {status} {_REASONS[status]}\r\n{kind}{extra}content-length: {len(body)}\r\n\r\n"
     return head.encode("latin-1") if is_head else head.encode("latin-1") + body
 
 
 def stream_head(*, extra: str = "", is_chunked: bool) -> bytes:
-    """The head of a reply whose length is not known yet."""
+    """Build the status line and headers of a 200 response whose length is not known yet."""
     coding = "transfer-encoding: chunked\r\n" if is_chunked else ""
     return f"HTTP/1.1 200 OK\r\ncontent-type: {_JSON_HEADER}\r\n{extra}{coding}\r\n".encode("latin-1")
 
 
 def chunk(data: bytes) -> bytes:
+    """Frame data as one chunk of the chunked transfer encoding."""
     return f"{len(data):x}\r\n".encode() + data + b"\r\n"
 
 
@@ -60,7 +60,7 @@ LAST_CHUNK: Final = b"0\r\n\r\n"
 
 
 def rows_head(columns: Sequence[OutputColumn], *, with_types: bool, early_warnings: Sequence[str] = ()) -> bytes:
-    """Return everything before the first row. ``early_warnings`` are for a client that may not read to the end."""
+    """Return the JSON before the first row. ``early_warnings`` are for a client that may not read to the end."""
     parts = [b'{"cols":', _dump([column.name for column in columns])]
     if with_types:
         parts += [b',"col_types":', orjson.dumps([http_type_id(column.type) for column in columns])]
@@ -71,14 +71,17 @@ def rows_head(columns: Sequence[OutputColumn], *, with_types: bool, early_warnin
 
 
 def rows_tail(rowcount: int, duration_ms: float, warnings: Sequence[str] = ()) -> bytes:
-    """Everything behind the last row."""
+    """Return the JSON after the last row."""
     return f'],"rowcount":{rowcount},"duration":{_duration(duration_ms)}'.encode() + _body_end(warnings)
 
 
 def count_body(
     rowcount: int, duration_ms: float, *, with_types: bool, is_blank: bool = False, warnings: Sequence[str] = ()
 ) -> bytes:
-    """The body for a statement without a result set: one empty row (none for a blank statement)."""
+    """Return the JSON body for a statement without a result set.
+
+    It has one empty row, or none for a blank statement.
+    """
     types = ',"col_types":[]' if with_types else ""
     rows = "[]" if is_blank else "[[]]"
     head = f'{{"cols":[]{types},"rows":{rows},"rowcount":{rowcount},"duration":{_duration(duration_ms)}'.encode()
@@ -93,7 +96,10 @@ def _body_end(warnings: Sequence[str]) -> bytes:
 def bulk_body(
     runs: Iterable[tuple[int, CrateError | None, int]], duration_ms: float, warnings: Sequence[str] = ()
 ) -> bytes:
-    """The body of a bulk from (rowcount, error, how many items in a row); a failed item has rowcount -2 and its error."""
+    """Return the JSON body for a bulk request from runs of (rowcount, error, number of consecutive items).
+
+    A failed item has rowcount -2 and its error.
+    """
     results: list[bytes] = []
     for rowcount, error, times in runs:
         result: dict[str, Any] = {"rowcount": rowcount}
@@ -119,11 +125,12 @@ def _dump(value: Any) -> bytes:
     try:
         return escape_astral(orjson.dumps(value))
     except orjson.JSONEncodeError:
-        # A lone surrogate in a message; it can only have come from a client's own text.
+        # A lone surrogate in a message, which can only come from the client's own text.
         return escape_astral(orjson.dumps(_repaired(value)))
 
 
 def _repaired(value: Any) -> Any:
+    """Replace the lone surrogates in all strings of a JSON value, so that it can be encoded."""
     if isinstance(value, str):
         return value.encode("utf-8", "replace").decode()
     if isinstance(value, dict):
@@ -132,7 +139,7 @@ def _repaired(value: Any) -> Any:
 
 
 def escape_astral(data: bytes) -> bytes:
-    """Four-byte UTF-8 sequences as ``\\uXXXX\\uXXXX``, as CrateDB's JSON library writes them."""
+    """Replace each four-byte UTF-8 sequence by an escaped surrogate pair, as CrateDB's JSON library does."""
     if _ASTRAL.search(data) is None:
         return data
     return _ASTRAL.sub(_surrogates, data)
@@ -144,7 +151,7 @@ def _surrogates(match: re.Match[bytes]) -> bytes:
 
 
 class JsonRows:
-    """Encodes the rows of one result as JSON arrays, comma-separated, without the brackets around them all."""
+    """Encodes the rows of one result as comma-separated JSON arrays, without the enclosing brackets."""
 
     def __init__(self, columns: Sequence[OutputColumn]) -> None:
         self._columns = tuple(columns)
@@ -152,7 +159,7 @@ class JsonRows:
         self._is_plain = not any(self._converts)
 
     def encode(self, rows: Sequence[Sequence[Any]]) -> bytes:
-        """Rows of SQL values."""
+        """Encode rows of SQL values as comma-separated JSON arrays."""
         if self._is_plain:
             return escape_astral(orjson.dumps(rows)[1:-1])
         converts = self._converts
@@ -166,7 +173,7 @@ class JsonRows:
         return escape_astral(orjson.dumps(converted)[1:-1])
 
     def encode_batch(self, batch: pa.RecordBatch) -> bytes:
-        """Rows of an Arrow batch, converted column by column."""
+        """Encode the rows of an Arrow batch as comma-separated JSON arrays, converting column by column."""
         if not self._columns:
             return b",".join([b"[]"] * batch.num_rows)
         columns = [
@@ -177,9 +184,9 @@ class JsonRows:
 
 
 class JsonLines:
-    """Encodes each row of a batch for itself: as an array, or as an object if there are names.
+    """Encodes each row of a batch separately: as a JSON array, or as an object if ``names`` are given.
 
-    An object has no key for a NULL whose name is in ``omitted_nulls``.
+    An object omits a NULL whose name is in ``omitted_nulls``.
     """
 
     def __init__(
@@ -191,12 +198,12 @@ class JsonLines:
     ) -> None:
         self._omitted_nulls = omitted_nulls
         self._types = [column.type for column in columns]
-        # Bits are their digits, as a cast to bits reads them.
+        # Bit strings are written as bare digits, which a cast to bit can read back.
         self._converts = [None if kind.kind == "bit" else _converter(kind) for kind in self._types]
         self._names = names
 
     def encode(self, batch: pa.RecordBatch) -> list[bytes]:
-        """A line per row; further columns of the batch are not looked at."""
+        """Return one JSON line per row. Extra columns of the batch are ignored."""
         columns = [
             _json_column(batch.column(i), data_type, convert)
             for i, (data_type, convert) in enumerate(zip(self._types, self._converts, strict=True))
@@ -216,8 +223,9 @@ class JsonLines:
 
 
 def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) -> list[Any]:
+    """Convert an Arrow column to a list of values that orjson serializes correctly."""
     if data_type.kind in ("object", "geo_shape"):
-        # JSON text already; orjson copies it.
+        # Already JSON text, which orjson copies.
         return [None if text is None else orjson.Fragment(text) for text in array.cast(pa.string()).to_pylist()]
     values = from_arrow(array, data_type)
     if convert is None:
@@ -226,6 +234,7 @@ def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) 
 
 
 def _double(value: float) -> Any:
+    """Prepare a double for orjson so that it is written in Java's style, with NaN and infinities as strings."""
     magnitude = -value if value < 0 else value
     if 1e-3 <= magnitude < 1e7 or magnitude == 0:
         return value
@@ -234,6 +243,7 @@ def _double(value: float) -> Any:
 
 
 def _real(value: float) -> Any:
+    """Prepare a real for orjson so that it is written in Java's style, with NaN and infinities as strings."""
     text = real_text(value)
     return text if text[-1] in "Ny" else orjson.Fragment(text)
 
@@ -254,7 +264,7 @@ _CONVERTS: Final[dict[str, Convert]] = {
 
 
 def _converter(data_type: DataType) -> Convert | None:
-    """How a value of the type is made something that orjson writes right; None: it is already."""
+    """Return the function that prepares values of the type for orjson, or None if they need no conversion."""
     if data_type.kind == "array":
         assert data_type.element is not None
         convert = _converter(data_type.element)

@@ -1,11 +1,11 @@
-"""Bytes of an HTTP client → requests. Sans-io, around httptools (llhttp).
+"""Parses the bytes from an HTTP client into requests, using httptools (llhttp) and no I/O.
 
-In: chunks of bytes, cut anywhere, pipelined or not. Out: :class:`Request` in order, :class:`ContinueWanted` where a client
-waits for ``100 Continue``, and at most one :class:`Refusal`, after which the connection is done. Header and body sizes
-are checked while they arrive. Source: RFC 9110, RFC 9112.
+The input may be split anywhere and may be pipelined. The parser returns each :class:`Request` in order, and a
+:class:`ContinueExpected` when a client waits for ``100 Continue``. It records at most one :class:`Refusal`, which ends
+the connection. Header and body sizes are checked as they arrive. Sources: RFC 9110 and RFC 9112.
 
-An offer to go on in another protocol (``Upgrade: h2c`` of curl and Java's client) is not taken up. httptools gives up the
-body of such a request, so its head is parsed again without the offer.
+Protocol upgrades (``Upgrade: h2c`` from curl and Java's client) are ignored. httptools skips the body of such a
+request, so its head is parsed again without the header.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ from cratepy.records import dataclass
 
 _INFLATE_AUTO: Final = 47
 _INFLATE_RAW: Final = -15
-#: Headers that a request may not repeat: a proxy before this server might have looked at another one.
+#: Headers that a request must not repeat, because a proxy in front of this server might have used the other value.
 _SINGLE: Final = ("host", "authorization")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """A complete request. Header names are lower case; of repeated headers the last counts, and trailers are no headers."""
+    """A complete HTTP request. Header names are lower case, the last of repeated headers wins, and trailers are
+    dropped.
+    """
 
     method: str
     path: str
@@ -41,19 +43,19 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class ContinueWanted:
-    """The client sends the body only after ``HTTP/1.1 100 Continue``."""
+    """An event: the client waits for ``HTTP/1.1 100 Continue`` before it sends the body."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """What was sent is no request that can be answered otherwise."""
+    """The HTTP status and message with which an invalid request is rejected."""
 
     status: int
     text: str
 
 
 class BodyRefused(Exception):
-    """A compressed body that is broken (400) or too large (413): an expected condition of the request's handler."""
+    """A compressed body is corrupt (400) or too large (413). The request handler catches this."""
 
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.text)
@@ -64,7 +66,7 @@ Event = Request | ContinueWanted
 
 
 class RequestParser:
-    """One connection's requests."""
+    """An incremental parser for the requests of one connection."""
 
     def __init__(
         self, *, body_bytes_max: int = limits.HTTP_BODY_BYTES_MAX, header_bytes_max: int = limits.HTTP_HEADER_BYTES_MAX
@@ -74,7 +76,7 @@ class RequestParser:
         self._header_bytes_max = header_bytes_max
         self._parser: Any = httptools.HttpRequestParser(self)
         self._events: list[Event] = []
-        #: What came since the last body, head or chunk size that is complete: part of a head, of trailers, of a chunk's size.
+        #: Bytes received of an incomplete head, trailer section or chunk size.
         self._pending_bytes = 0
         self._reset()
 
@@ -88,7 +90,7 @@ class RequestParser:
         self._body_bytes = 0
 
     def feed(self, data: bytes) -> list[Event]:
-        """What is complete now; look at :attr:`refusal` after handling it."""
+        """Parse more bytes and return the events that they complete. Check :attr:`refusal` after handling them."""
         if self.refusal is not None:
             return []
         self._pending_bytes = max(self._pending_bytes, 0) + len(data)
@@ -104,7 +106,9 @@ class RequestParser:
 
     @property
     def large_body_headers(self) -> Mapping[str, str] | None:
-        """Of a request whose body is still coming, and is more than somebody may send who has not logged in."""
+        """Return the current request's headers if its incomplete body is too large for an unauthenticated client, else
+        None.
+        """
         return self._headers if self._body_bytes > limits.LOGIN_MESSAGE_BYTES_MAX else None
 
     def _parse(self, data: bytes) -> None:
@@ -121,6 +125,7 @@ class RequestParser:
                 return
 
     def _head_without_offer(self) -> bytes:
+        """Rebuild the current request's head without its Upgrade header."""
         lines = [f"{name}: {value}\r\n" for name, value in self._headers.items() if name != "upgrade"]
         request_line = b"%s %s HTTP/%s\r\n" % (
             self._parser.get_method(),
@@ -139,7 +144,7 @@ class RequestParser:
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if not self._is_in_head:
-            return  # a trailer: nothing here has a use for one
+            return  # a trailer, which is ignored
         key = name.decode("latin-1").lower()
         if key in self._headers and key in _SINGLE:
             self._repeated = key
@@ -152,10 +157,10 @@ class RequestParser:
         if size > self._header_bytes_max:
             self._refuse(431, "Request Header Fields Too Large")
         if self._parser.get_method() == b"CONNECT":
-            self._refuse(501, "This server is no proxy")
+            self._refuse(501, "This server is not a proxy")
         is_http_1_0 = self._parser.get_http_version() == "1.0"
         if self._repeated or not ("host" in self._headers or is_http_1_0):
-            self._refuse(400, f"A request has one {(self._repeated or 'host').title()} header")
+            self._refuse(400, f"A request must have exactly one {(self._repeated or 'host').title()} header")
         self._has_offer = self._parser.should_upgrade()
         if self._has_offer:
             return
@@ -204,9 +209,11 @@ class RequestParser:
 
 
 def is_forged(headers: Mapping[str, str]) -> bool:
-    """Whether a browser sends this POST for a page of another site, with the user's address and login.
+    """Return True if the headers show that a browser sent this POST for a page of another site (cross-site request
+    forgery).
 
-    It would have asked first for one of JSON (the Fetch standard's preflight), and only a proxy can have allowed that.
+    A JSON request does not count. The browser would have sent a preflight first (the Fetch standard), and only a proxy
+    can have allowed that.
     """
     if headers.get("content-type", "").partition(";")[0].strip().lower() == "application/json":
         return False
@@ -237,7 +244,9 @@ def browser_host(headers: Mapping[str, str]) -> str:
 
 
 def _target(url: bytes) -> tuple[str, str]:
-    """Path and query of a request's target, which is one of the forms of RFC 9112, 3.2: ``/path?query``, a whole URL, or ``*``."""
+    """Return the decoded path and the query of a request target: ``/path?query``, an absolute URL or ``*`` (RFC 9112,
+    3.2).
+    """
     if not url.startswith((b"/", b"*")):
         parsed = httptools.parse_url(url)
         url = (parsed.path or b"/") + (b"" if parsed.query is None else b"?" + parsed.query)
@@ -254,7 +263,10 @@ def _too_large_text(bytes_max: int) -> str:
 
 
 def inflate(body: bytes, encoding: str, *, bytes_max: int = limits.HTTP_BODY_BYTES_MAX) -> bytes:
-    """The body without its Content-Encoding. Raises BodyRefused; unknown encodings are left as they are, as in CrateDB."""
+    """Decompress a body according to its Content-Encoding. Raise BodyRefused if it is corrupt or too large.
+
+    A body with an unknown encoding is returned unchanged, as in CrateDB.
+    """
     if encoding not in ("gzip", "x-gzip", "deflate", "x-deflate"):
         return body
     try:
@@ -270,7 +282,7 @@ def inflate(body: bytes, encoding: str, *, bytes_max: int = limits.HTTP_BODY_BYT
 
 
 def _inflate(body: bytes, window_bits: int, bytes_max: int) -> bytes:
-    """All members of a body (RFC 1952, 2.2: gzip files may be joined)."""
+    """Decompress all members of a body, up to ``bytes_max``. Gzip files may be concatenated (RFC 1952, 2.2)."""
     pieces: list[bytes] = []
     room, members, is_open = bytes_max, 0, False
     for start in range(0, len(body), limits.HTTP_INFLATE_STEP_BYTES):

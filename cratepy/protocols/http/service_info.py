@@ -1,4 +1,4 @@
-"""``GET /``: who answers here, as CrateDB prints it (pretty-printed in Jackson's style), plus what this server is."""
+"""Builds the reply to ``GET /``: CrateDB's node information, pretty-printed as Jackson does, plus cratepy's version."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ import cratepy
 
 
 def root_body(*, node_name: str, cluster_name: str, is_ok: bool) -> bytes:
-    """The JSON page; ``status`` is the HTTP status it is sent with. Clients branch on version.number (crash, SQLAlchemy)
-    and cut the date out of build_timestamp (cr8)."""
+    """Return the JSON body for ``GET /``. Its ``status`` field is the HTTP status to send it with.
+
+    Clients branch on version.number (crash, SQLAlchemy) and slice the date out of build_timestamp (cr8).
+    """
 
     def text(value: str) -> str:
         escaped = value.replace("\\", "\\\\").replace('"', '\\"')

@@ -1,8 +1,7 @@
-"""The JSON body of ``POST /_sql`` → a statement and its arguments.
+"""Parses the JSON body of ``POST /_sql`` into a statement and its arguments, and infers the arguments' types.
 
-In: the body. Out: :class:`SqlRequest`, with arguments as SQL values and the types their JSON suggests. Raises CrateErrors
-in CrateDB's words; where it answers 500 for a body it cannot read (captured), this is a 400. Stricter than CrateDB: no
-comments in JSON, nothing behind it.
+Errors use CrateDB's messages, but an unreadable body gives status 400 where CrateDB returns 500. Unlike CrateDB, this
+parser accepts neither comments nor trailing data.
 """
 
 from __future__ import annotations
@@ -36,17 +35,17 @@ from cratepy.protocols.http import json_numbers
 from cratepy.records import dataclass
 
 _KEYS: Final = frozenset({"stmt", "args", "bulk_args"})
-#: Words of the parser's messages about texts, numbers and depths that no value has.
+#: Words in the JSON parser's messages that name a cause which is hard to see in the body itself.
 _HIDDEN_REASONS: Final = ("surrogate", "infinity", "UTF-8", "depth limit", "control character", "escaped sequence")
 _SHOWN_CHARS_MAX: Final = 1_000
-#: Whole numbers beyond 64 bits that a column can have.
+#: The most digits that an integer beyond 64 bits can have in a column.
 _LONG_DIGITS: Final = 38
 _LONG: Final = bounded_numeric(_LONG_DIGITS, 0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SqlRequest:
-    """``bulk_rows`` is None unless the request is a bulk."""
+    """A statement and its arguments from ``POST /_sql``. ``bulk_rows`` is None unless it is a bulk request."""
 
     text: str
     arguments: tuple[Any, ...]
@@ -54,14 +53,14 @@ class SqlRequest:
 
 
 def parse_body(body: bytes) -> SqlRequest:
-    """The request in a body."""
+    """Parse and validate the JSON body of ``POST /_sql``. Raise SQLParseError or RequestError if it is invalid."""
     if not body.strip():
         raise SQLParseError("Missing request body")
     reserve_for_parsing("the body of the request", body, b",[{")
     try:
         parsed = json_numbers.loads(body.removeprefix(b"\xef\xbb\xbf"))
     except orjson.JSONDecodeError as error:
-        # JSON that looks well and cannot be read is told why; the rest is as obvious as in CrateDB's words.
+        # Add the parser's reason if the JSON looks correct. Otherwise CrateDB's message is enough.
         is_told = any(word in error.msg for word in _HIDDEN_REASONS)
         raise SQLParseError(f"{_unreadable(body)} ({error})" if is_told else _unreadable(body)) from error
     except RecursionError:
@@ -95,11 +94,13 @@ def parse_body(body: bytes) -> SqlRequest:
 
 
 def _unreadable(body: bytes) -> str:
+    """Return CrateDB's error message for a body that cannot be parsed."""
     shown = body[:_SHOWN_CHARS_MAX].decode("utf-8", "replace")
     return f"Can't parse [{shown}]. Expecting payload with `stmt` string and `args` or `bulk_args` arrays"
 
 
 def _token(value: Any) -> str:
+    """Return the name of a JSON value's token type, as CrateDB's error messages spell it."""
     if value is None:
         return "VALUE_NULL"
     if isinstance(value, bool):
@@ -110,9 +111,9 @@ def _token(value: Any) -> str:
 
 
 def value_type(value: Any, *, depth: int = 0) -> DataType | None:
-    """The type a JSON value suggests; None for null, which fits everything.
+    """Infer the SQL type of a JSON value. Return None for null, which fits any type.
 
-    Raises SQLParseError for arrays that are nested too deep for any column.
+    Raises SQLParseError for arrays that are nested too deeply for any column.
     """
     if value is None:
         return None
@@ -145,7 +146,10 @@ def _integer_type(value: int) -> DataType:
 
 
 def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
-    """The type that all values suggest together; None if they are null or do not agree, so that it is inferred."""
+    """Infer one SQL type for all the JSON values.
+
+    Return None if all are null or they disagree, so that the analyzer decides.
+    """
     kinds = set(map(type, values))
     kinds.discard(type(None))
     if not kinds:
@@ -175,7 +179,7 @@ def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
 
 
 def flag(query: str, name: str) -> bool:
-    """A flag of the query string: ``?name``, ``?name=`` and ``?name=true``; of several the last counts."""
+    """Return True if the query string has ``name``, ``name=`` or ``name=true``. The last occurrence wins."""
     if name not in query:
         return False
     return dict(parse_qsl(query, keep_blank_values=True)).get(name, "false") in ("", "true")

@@ -1,1 +1,5 @@
-"""The protocol between nodes: frames on a byte stream, and the few messages the transport itself needs. Sans-io."""
+"""The node-to-node protocol, without I/O.
+
+``frames.py`` splits a byte stream into checksummed frames. ``messages.py`` defines the handshake and the other messages
+that the transport itself reads.
+"""

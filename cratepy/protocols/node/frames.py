@@ -1,16 +1,16 @@
-"""Frames of the node-to-node protocol: bytes in arbitrary pieces → frames, frames → bytes.
+"""Encodes and decodes the frames of the node-to-node protocol.
 
-A module of its own because the layout is what two versions of cratepy must agree on, and because it must survive any bytes a
-stranger sends. The layout is cratepy's own::
+Different versions of cratepy must agree on this layout, and the decoder must survive any bytes from an unauthenticated
+peer::
 
-    ┌────────┬──────┬────────┬────────┬──────────┐
-    │ length │ kind │ number │ crc32c │ body …   │     length: bytes of the body
-    │ u32    │ u8   │ u64    │ u32    │          │     crc32c: of the first 13 bytes and the body
-    └────────┴──────┴────────┴────────┴──────────┘     number: of the request or stream, chosen by who opened it
+  ┌────────┬──────┬────────┬────────┬──────────┐
+  │ length │ kind │ number │ crc32c │ body …   │  length: bytes of the body
+  │ u32    │ u8   │ u64    │ u32    │          │  crc32c: of the first 13 bytes and the body
+  └────────┴──────┴────────┴────────┴──────────┘  number: of the request or stream, chosen by its initiator
 
-A length above the limit is refused before anything is allocated; the limit is 4 KiB until the handshake is done, so that
-a stranger cannot make a node hold memory. An unknown kind or a wrong checksum ends the connection: after either nothing
-on the stream can be trusted. Not yet: encryption of frames.
+A length above the limit is refused before anything is allocated. The limit is 4 KiB until the handshake is done, so
+that an unauthenticated peer cannot make a node hold memory. An unknown kind or a wrong checksum ends the connection,
+because nothing after it can be trusted. This layer does not encrypt frames.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ PROTOCOL_VERSION: Final = 1
 _HEADER: Final = struct.Struct(">IBQI")
 _CHECKED: Final = struct.Struct(">IBQ")
 HEADER_BYTES: Final = _HEADER.size
-#: A body above this is gathered in pieces and joined once, instead of being moved through the small buffer.
+#: A larger body is collected in pieces and joined once, instead of passing through the small buffer.
 _LARGE_BODY_BYTES: Final = 64 * limits.KIB
 
 
 class FrameError(Exception):
-    """Bytes that are no frame; the connection they came from cannot be used any more."""
+    """The received bytes are not a valid frame. The connection cannot be used any more."""
 
 
 class Kind(enum.IntEnum):
-    """What a frame is. The number of a reply, error, credit or close is that of the request or stream it belongs to."""
+    """The type of a frame. A reply, error, credit or close carries the number of its request or stream."""
 
     HELLO = 1
     WELCOME = 2
@@ -46,7 +46,7 @@ class Kind(enum.IntEnum):
     REQUEST = 4
     REPLY = 5
     ERROR = 6
-    #: The requester waits no longer; the handler may stop.
+    #: The requester has stopped waiting, so the request handler may stop.
     CANCEL = 7
     #: A request that is never answered.
     NOTICE = 8
@@ -55,7 +55,7 @@ class Kind(enum.IntEnum):
     STREAM_DATA = 11
     STREAM_CREDIT = 12
     STREAM_END = 13
-    #: The receiver wants no more.
+    #: The receiver wants no more data.
     STREAM_CLOSE = 14
     PING = 15
     PONG = 16
@@ -72,43 +72,43 @@ class Frame:
 
 
 def encode_header(kind: Kind, number: int, body: bytes | pa.Buffer) -> bytes:
-    """The bytes that go before ``body``; body itself is sent as it is, without a copy."""
+    """Return the frame header for a body. The body is sent separately, so that it is not copied."""
     length = len(body)
-    assert length <= limits.TRANSPORT_FRAME_BYTES_MAX, f"a frame of {length} bytes must be split by whoever made it"
+    assert length <= limits.TRANSPORT_FRAME_BYTES_MAX, f"a frame of {length} bytes must be split by the sender"
     checked = _CHECKED.pack(length, kind, number)
     checksum = google_crc32c.extend(google_crc32c.value(checked), body)
     return checked + checksum.to_bytes(4, "big")
 
 
 def encode_frame(kind: Kind, number: int, body: bytes) -> bytes:
-    """A whole frame in one piece."""
+    """Return a complete frame: header and body."""
     return encode_header(kind, number, body) + body
 
 
 class FrameDecoder:
-    """Frames out of a byte stream that arrives in any pieces. After a :class:`FrameError` it must not be fed again."""
+    """An incremental decoder of frames from a byte stream. It must not be fed again after a :class:`FrameError`."""
 
     def __init__(self, *, body_bytes_max: int) -> None:
-        #: Raised by the owner after the handshake.
+        #: The connection raises this limit after the handshake.
         self.body_bytes_max = body_bytes_max
         self._buffer = bytearray()
-        # A large body on its way: its header, the pieces so far, and the bytes still missing.
+        # A large body that is being received: its header, the pieces so far, and the bytes still missing.
         self._large: tuple[Kind, int, int, bytes] | None = None
         self._pieces: list[bytes] = []
         self._missing = 0
 
     @property
     def is_between_frames(self) -> bool:
-        """Whether the stream may end here without having lost half a frame."""
+        """Return True if no partial frame is buffered, so that the stream may end cleanly here."""
         return not self._buffer and self._large is None
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes still missing of a large body, so that the owner may read in larger pieces."""
+        """Return the bytes still missing from a large body, so that the caller can read in larger pieces."""
         return self._missing
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames completed by these bytes, in order. Raises FrameError."""
+        """Add received bytes and return the frames that they complete, in order. Raise FrameError for invalid data."""
         frames: list[Frame] = []
         if self._large is not None:
             data = self._feed_large(data, frames)
@@ -141,6 +141,7 @@ class FrameDecoder:
         self._buffer.clear()
 
     def _feed_large(self, data: bytes, frames: list[Frame]) -> bytes:
+        """Add bytes to the pending large body, append its frame once complete, and return the leftover bytes."""
         assert self._large is not None
         assert not self._buffer
         piece, rest = (data, b"") if len(data) <= self._missing else (data[: self._missing], data[self._missing :])

@@ -1,8 +1,7 @@
-"""The bodies of the transport's own frames: handshake, request header, error.
+"""Defines the bodies of the transport's own frames: the handshake, the request header and errors.
 
-What a request is about (its action and its Struct) belongs to whoever registers the action; here is only what the
-transport itself must read. Everything is msgpack, decoded into typed Structs, so that malformed bytes are an error and
-never a half-filled object.
+The payload of a request is defined by the code that registers its action. Bodies are msgpack and are decoded into typed
+Structs, so malformed bytes raise an error and never give a half-filled object.
 """
 
 from __future__ import annotations
@@ -18,41 +17,45 @@ T = TypeVar("T")
 _REQUEST_HEAD: Final = struct.Struct(">IB")
 
 
-#: What a node understands beyond the protocol's version, so that nodes of two versions can be in one cluster: 2 reads single rows
-#: as plain values (``shard/write`` with a schema), 3 runs plans with ``has_current_nodes``.
-#: 4 applies the command ``CopiesFound`` as master. It also runs plans with bound operands.
-#: It also widens guessed types, and answers ``shard/large_integers``.
+#: The feature level of this node, which lets two versions share a cluster. Level 2 reads single rows as tuples
+#: (``shard/write`` with a schema). Level 3 runs plans with ``has_current_nodes``. Level 4 applies the command
+#: ``CopiesFound`` as master, runs plans with bound operands, widens guessed types, and answers
+#: ``shard/large_integers``.
 MESSAGES: Final = 4
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True):
-    """The first frame of who connects. ``target_id`` is the node it wants to reach; empty if it only has an address."""
+    """The first frame from the connecting node.
+
+    ``target_id`` is the node it wants, or empty if it only knows an address.
+    """
 
     protocol_version: int = PROTOCOL_VERSION
     cluster_name: str
     node_id: str
     ephemeral_id: str
     target_id: str = ""
-    #: The cluster it belongs to for ever; empty: to none yet.
+    #: The cluster that the node permanently belongs to, or empty if it has not joined one.
     cluster_uuid: str = ""
-    #: Seconds since a node was seen that knows only the transport key of earlier versions. Such a one says nothing.
+    #: Seconds since the sender last saw a node that only knows the transport key of earlier versions. Such nodes omit
+    #: this.
     earlier_node_age_s: float | None = None
 
 
 class Welcome(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer of who was connected to."""
+    """The accepting node's reply to a :class:`Hello`."""
 
     protocol_version: int = PROTOCOL_VERSION
     cluster_name: str
     node_id: str
     ephemeral_id: str
     earlier_node_age_s: float | None = None
-    #: See :data:`MESSAGES`; nodes that do not say it are of the first kind.
+    #: The node's feature level (see :data:`MESSAGES`). Nodes that omit it are at level 1.
     messages: int = 1
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """Why the connection is closed again, for the log of the other side."""
+    """The reason why a connection is rejected, for the other node's log."""
 
     reason: str
 
@@ -73,7 +76,7 @@ class StreamEnd(msgspec.Struct, frozen=True, array_like=True):
 
 
 def refusal(hello: Hello, *, cluster_name: str, node_id: str, cluster_uuid: str = "") -> str | None:
-    """Why this node does not talk to who said hello, or None."""
+    """Return the reason to reject a connecting node's Hello, or None to accept it."""
     if hello.protocol_version != PROTOCOL_VERSION:
         return f"protocol version {hello.protocol_version} is not {PROTOCOL_VERSION}, the one of this node"
     if hello.cluster_name != cluster_name:
@@ -91,29 +94,35 @@ def refusal(hello: Hello, *, cluster_name: str, node_id: str, cluster_uuid: str 
 
 
 def encode_request(action: str, timeout_ms: int, payload: bytes) -> bytes:
-    """``u32 timeout_ms, u8 length, action, payload``: read without a decoder, because every request pays for it."""
+    """Encode a request body as ``u32 timeout_ms, u8 length, action, payload``.
+
+    The layout is fixed instead of msgpack because every request has to be decoded.
+    """
     name = action.encode()
     assert 0 < len(name) < 256
     return _REQUEST_HEAD.pack(min(timeout_ms, 0xFFFFFFFF), len(name)) + name + payload
 
 
 def decode_request(body: bytes) -> tuple[str, int, memoryview]:
-    """Action, timeout in milliseconds, payload. Raises FrameError."""
+    """Decode a request body into its action, timeout in milliseconds and payload.
+
+    Raise FrameError if it is malformed.
+    """
     if len(body) < _REQUEST_HEAD.size:
-        raise FrameError("a request without its head")
+        raise FrameError("a request frame is shorter than its header")
     timeout_ms, length = _REQUEST_HEAD.unpack_from(body)
     end = _REQUEST_HEAD.size + length
     if len(body) < end:
-        raise FrameError("a request that ends within the name of its action")
+        raise FrameError("a request frame ends within its action name")
     try:
         action = body[_REQUEST_HEAD.size : end].decode()
     except UnicodeDecodeError as error:
-        raise FrameError("the name of an action is not text") from error
+        raise FrameError("the action name of a request frame is not valid UTF-8") from error
     return action, timeout_ms, memoryview(body)[end:]
 
 
 def decode_body(body: bytes, message_type: type[T]) -> T:
-    """A body as its Struct. Raises FrameError."""
+    """Decode a msgpack body into the given Struct type. Raise FrameError if it does not match."""
     try:
         return msgspec.msgpack.decode(body, type=message_type)
     except msgspec.MsgspecError as error:

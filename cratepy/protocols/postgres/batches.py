@@ -1,12 +1,12 @@
-"""Arrow batches → DataRow messages, column by column: the way of big results.
+"""Encodes Arrow batches as DataRow messages column by column. Large results take this path.
 
-Every column becomes an array of its wire bytes and one of its big-endian lengths (-1 for NULL); joining them element-wise
-behind a header array makes rows, and the joined array's data buffer is what goes to the socket: four times as fast as a
-loop over rows. Where all columns are binary, of fixed width and without NULL, rows
-are one packed numpy record array, faster still.
+Each column becomes an array of wire bytes and an array of big-endian lengths (-1 for NULL). Joining these element-wise
+after a header array gives the rows, and the joined array's data buffer goes to the socket. This is four times as fast
+as a loop over rows. If all columns are binary, fixed-width and without NULLs, the rows are one packed NumPy record
+array, which is faster still.
 
-In: a batch with fields ``c<id>`` in the order of the result's columns. Out: bytes. Types without a vectorised form
-(intervals, arrays, records) are encoded value by value inside their column.
+A batch has its fields ``c<id>`` in the order of the result's columns. Types without a vectorized encoding (intervals,
+arrays, records) are encoded value by value.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.protocols.values import YEAR_1_MS, YEAR_10000_MS
 
-#: Binary kinds of fixed width → numpy's big-endian type.
+#: The big-endian NumPy type of each kind whose binary format has a fixed width.
 _FIXED: Final = {
     "byte": ">i2",
     "smallint": ">i2",
@@ -47,13 +47,15 @@ _FIXED: Final = {
     "timestamp with time zone": ">i8",
     "timestamp without time zone": ">i8",
 }
-#: Kinds whose wire bytes, in both formats, are their text in Arrow.
+#: The kinds whose wire bytes, in both formats, are their string in Arrow.
 _PLAIN_TEXT: Final = frozenset({"text", "character", "ip", "json", "object", "geo_shape", "enum"})
 _INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "regclass"})
 
 
 def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"D") -> bytes | memoryview:
-    """The rows of a batch as DataRow messages; with ``kind`` d as CopyData in the binary format, which are alike but for that letter."""
+    """Encode a batch as DataRow messages or, with ``kind=b"d"``, as binary CopyData, which differs only
+    in that letter.
+    """
     count = batch.num_rows
     if count == 0:
         return b""
@@ -85,7 +87,7 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
 
 
 def joined_bytes(parts: Sequence[Any]) -> memoryview:
-    """The values of the first row one behind the other, then those of the second, and so on; NULLs are left out."""
+    """Concatenate binary columns row by row into one buffer, skipping NULLs."""
     joined = pc.binary_join_element_wise(
         *parts, pa.scalar(b"", pa.binary()), null_handling="replace", null_replacement=b""
     )
@@ -96,6 +98,9 @@ def joined_bytes(parts: Sequence[Any]) -> memoryview:
 
 
 def _packed_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> bytes | None:
+    """Encode a batch as one NumPy record array, or return None unless all columns are binary,
+    fixed-width and non-NULL.
+    """
     fields: list[tuple[str, str]] = [("kind", "S1"), ("length", ">i4"), ("columns", ">u2")]
     for position, column in enumerate(encoder.columns):
         code = _FIXED.get(column.type.kind)
@@ -113,7 +118,10 @@ def _packed_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> byt
 
 
 def _fixed_values(array: pa.Array, data_type: DataType) -> Any:
-    """Values of a fixed-width column as numpy numbers; NULLs become 0."""
+    """Return a fixed-width column as the NumPy numbers that go on the wire.
+
+    Values at NULL positions are placeholders.
+    """
     if data_type.kind == "boolean":
         return pc.fill_null(array, False).to_numpy(zero_copy_only=False)
     if data_type.is_timestamp:
@@ -130,12 +138,13 @@ def _fixed_values(array: pa.Array, data_type: DataType) -> Any:
 
 
 def fixed_array(data: bytes, count: int, width: int) -> pa.Array:
+    """View bytes as an Arrow binary array of ``count`` values of ``width`` bytes each."""
     offsets: Any = np.arange(0, (count + 1) * width, width, dtype=np.int32)
     return pa.BinaryArray.from_buffers(pa.binary(), count, [None, pa.py_buffer(offsets), pa.py_buffer(data)])
 
 
 def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.Array:
-    """The column as binary array of its wire bytes, NULL where NULL."""
+    """Encode a column as an Arrow binary array of its wire bytes. NULLs stay NULL."""
     kind = data_type.kind
     if kind in _PLAIN_TEXT and data_type not in (ANY_JSON, INET):
         return array.cast(pa.string()).cast(pa.binary())
@@ -157,7 +166,7 @@ def _value_by_value(array: pa.Array, data_type: DataType, *, is_binary: bool) ->
 
 
 def _text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
-    """The column's text by a kernel, or None if this type or these values need the slow way."""
+    """Format a column as text with an Arrow kernel, or return None if it must be encoded value by value."""
     kind = data_type.kind
     if kind in _INTEGERS:
         return array.cast(pa.string())
@@ -175,7 +184,7 @@ def _text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
 
 
 def _float_text(array: pa.Array) -> pa.Array | None:
-    """Plain decimals by kernel; numbers that Java writes with an exponent, NaN and infinity make it the slow way."""
+    """Format a float column as text, or return None if it has NaN, an infinity or a value that needs an exponent."""
     values = np.abs(pc.fill_null(array, 1.0).to_numpy(zero_copy_only=False))
     if not (((values >= 1e-3) & (values < 1e7)) | (values == 0)).all():
         return None

@@ -1,7 +1,7 @@
-"""SQL values → PostgreSQL's binary format.
+"""Encodes SQL values in PostgreSQL's binary format.
 
-In: a SQL type; out: a function from one SQL value (never None) to bytes. Formats: PostgreSQL's ``*send`` functions
-(network byte order; timestamps are microseconds since 2000-01-01, numerics base-10,000 digits).
+The formats are those of PostgreSQL's ``*send`` functions: network byte order, timestamps as microseconds since
+2000-01-01, and numerics as base-10,000 digits.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ RANGE_EMPTY, LOWER_INCLUDED, UPPER_INCLUDED, LOWER_INFINITE, UPPER_INFINITE = 1,
 NUMERIC_NAN: Final = 0xC000
 
 
-#: Milliseconds that are microseconds of 64 bits since PostgreSQL's epoch.
+#: The range of timestamps, in milliseconds, that fit in 64 bits of microseconds since PostgreSQL's epoch.
 TIMESTAMP_MS_MIN: Final = -(2**63 // 1000) + POSTGRES_EPOCH_MS
 TIMESTAMP_MS_MAX: Final = 2**63 // 1000 + POSTGRES_EPOCH_MS
 
 
 def out_of_range(value_ms: int) -> ConversionError:
-    """The error for a timestamp that the binary format does not have; its text format has all."""
+    """Build the error for a timestamp that the binary format cannot represent. The text format has no such limit."""
     return ConversionError(f"Cannot send timestamp `{value_ms}` in binary format, it is out of range")
 
 
@@ -63,7 +63,7 @@ def _timetz(value: list[int]) -> bytes:
 
 
 def _inet(value: str) -> bytes:
-    """Family, bits of the mask, whether it is a cidr, length, address."""
+    """Encode an IP address as inet: family, mask bits, is-cidr flag, length and address."""
     packed = ip_address(value).packed
     return bytes((2 if len(packed) == 4 else 3, 8 * len(packed), 0, len(packed))) + packed
 
@@ -75,7 +75,9 @@ def _bit(value: str) -> bytes:
 
 
 def numeric_bytes(text: str) -> bytes:
-    """Decimal text as PostgreSQL's numeric: digits of base 10,000, weight, sign, scale."""
+    """Encode a decimal string as PostgreSQL's binary numeric: digit count, weight, sign, scale and
+    base-10,000 digits.
+    """
     if text == "NaN":
         return struct.pack(">hhHh", 0, 0, NUMERIC_NAN, 0)
     sign = 0x4000 if text.startswith("-") else 0
@@ -134,7 +136,7 @@ _ENCODERS: Final[dict[str, BinaryEncoder]] = {
 
 
 def binary_encoder(data_type: DataType) -> BinaryEncoder:
-    """The encoder of values of a type."""
+    """Return the function that encodes a non-NULL value of the type in binary format."""
     if data_type.kind == "array":
         element = data_type.element
         assert element is not None
@@ -156,7 +158,7 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
 
 
 def array_bytes(values: list[Any], encode: BinaryEncoder, element_oid: int, *, lower_bound: int = 1) -> bytes:
-    """A one-dimensional array; an empty one has one dimension of length 0, as CrateDB sends it."""
+    """Encode a one-dimensional array in binary format. An empty one has one dimension of length 0, as in CrateDB."""
     has_nulls = int(None in values)
     parts = [struct.pack(">iiIii", 1, has_nulls, element_oid, len(values), lower_bound)]
     for value in values:

@@ -1,6 +1,6 @@
-"""What a client sends for COPY … FROM STDIN → rows of values as bytes, like the parameters of a Bind.
+"""Parses the data of COPY … FROM STDIN into rows of byte strings, like the parameters of a Bind. None is NULL.
 
-In: the data in pieces of any size. Out: complete rows; None is NULL. Formats: PostgreSQL docs, "COPY", File Formats.
+The data may arrive in chunks of any size. Formats: PostgreSQL docs, "COPY", File Formats.
 """
 
 from __future__ import annotations
@@ -26,28 +26,31 @@ _CONTROLS: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"
 
 
 class CopyInput(Protocol):
-    """Data comes in pieces; whoever has fed the last one calls :meth:`end`."""
+    """An incremental parser of COPY data. The caller calls :meth:`end` after feeding the last chunk."""
 
     def feed(self, data: bytes) -> list[Row]:
-        """The rows that are complete now. Raises BadCopyData."""
+        """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""
 
     def end(self) -> list[Row]:
-        """A last row without a line end. Raises BadCopyData if the data stops in the middle of one."""
+        """Finish parsing and return a last row that had no line end.
+
+        Raise BadCopyData if the data stops inside a row.
+        """
 
 
 def copy_input(copy_format: CopyFormat, columns: Sequence[str]) -> CopyInput:
-    """The reader of a format; ``columns`` are those of the statement."""
+    """Return the parser for a COPY format. ``columns`` are the columns that the statement names."""
     return _BinaryInput() if copy_format.name == "binary" else _LineInput(copy_format, columns)
 
 
 class _LineInput:
-    """Text and CSV: a row a line, unless a value holds a line end."""
+    """The parser for the text and CSV formats. Each line is a row, unless a value contains a line end."""
 
     def __init__(self, copy_format: CopyFormat, columns: Sequence[str]) -> None:
         self._format = copy_format
         self._columns = tuple(columns)
         self._rest = b""
-        #: Lines of a row whose last value goes on in the next one.
+        #: The lines so far of a row whose last value continues on the next line.
         self._begun: list[bytes] = []
         self._begun_bytes = 0
         self._is_in_header = copy_format.has_header
@@ -59,10 +62,10 @@ class _LineInput:
         self._quote = copy_format.quote.encode()
         self._is_csv = copy_format.name == "csv"
         self._csv = _CsvFields(copy_format, self._columns) if self._is_csv else None
-        #: Without these characters a line is its values with delimiters.
+        #: Data without these characters can simply be split at the delimiters.
         self._marks: tuple[bytes, ...] = (b"\\", b"\r", self._quote) if self._is_csv else (b"\\", b"\r")
         if copy_format.force_not_null:
-            self._marks = (b"",)  # always there
+            self._marks = (b"",)  # matches any data, which turns the fast path off
         #: The first row decides whether rows end with LF (or CRLF) or with CR, as in PostgreSQL. Empty until then.
         self._line_end = b""
         quoted = _quoted_pattern(copy_format)
@@ -89,7 +92,7 @@ class _LineInput:
             raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
         if self._begun or self._is_in_header or self._has_ended or any(mark in data for mark in self._marks):
             return self._rows(lines)
-        # Every value stands there as it is.
+        # Fast path: no value is quoted or escaped.
         null, rows = self._null, [line.split(self._delimiter) for line in lines]
         return [[None if value == null else value for value in row] if null in row else [*row] for row in rows]
 
@@ -125,7 +128,7 @@ class _LineInput:
         return rows
 
     def _whole(self, line: bytes) -> bytes | None:
-        """The line with those before it that belong to the same row; None if the next ones do, too."""
+        """Add a line to the current row. Return the whole row, or None if it continues on the next line."""
         if self._is_csv:
             goes_on = bool(self._begun) != (self._quote in line and self._toggles(line))
         else:
@@ -144,7 +147,9 @@ class _LineInput:
         return whole
 
     def _toggles(self, line: bytes) -> bool:
-        """Whether a quoted value begins and does not end in the line, or ends that has begun before it."""
+        """Return True if the line opens a quoted value without closing it, or closes one that an
+        earlier line opened.
+        """
         if self._format.escape == self._format.quote:
             return bool(line.count(self._quote) % 2)
         # The escape character has its meaning only between quotes.
@@ -163,7 +168,7 @@ class _LineInput:
             if field == null:
                 row.append(None)
             elif _ends_escaping(field):
-                begun = field + self._delimiter  # an escaped delimiter is one of the value's characters
+                begun = field + self._delimiter  # an escaped delimiter belongs to the value
                 continue
             else:
                 row.append(_ESCAPE.sub(_unescaped, field) if b"\\" in field else field)
@@ -179,7 +184,7 @@ class _LineInput:
 
 
 def _ends_escaping(text: bytes) -> bool:
-    """Whether what follows is escaped by the last character."""
+    """Return True if the bytes end in an odd number of backslashes, so that the next character is escaped."""
     return (len(text) - len(text.rstrip(b"\\"))) % 2 == 1
 
 
@@ -193,14 +198,14 @@ def _unescaped(match: re.Match[bytes]) -> bytes:
 
 
 def _quoted_pattern(copy_format: CopyFormat) -> bytes:
-    """Return the pattern of a quoted part of a CSV value; its group is what stands between the quotes."""
+    """Return the regex for a quoted section of a CSV value. Its group is the text between the quotes."""
     quote, escape = re.escape(copy_format.quote.encode()), re.escape(copy_format.escape.encode())
     protected = quote + quote if escape == quote else escape + b"."
     return quote + b"((?:[^" + quote + escape + b"]++|" + protected + b")*)" + quote
 
 
 class _CsvFields:
-    """A whole CSV row → its values."""
+    """Splits a complete CSV row into its values."""
 
     def __init__(self, copy_format: CopyFormat, columns: Sequence[str]) -> None:
         self._delimiter = copy_format.delimiter.encode()
@@ -217,6 +222,7 @@ class _CsvFields:
 
     @staticmethod
     def _places(names: Sequence[str], columns: Sequence[str]) -> frozenset[int]:
+        """Return the indexes of the named columns, or of all columns for ``*``."""
         if names == ("*",):
             return frozenset(range(len(columns)))
         return frozenset(columns.index(name) for name in names)
@@ -238,10 +244,11 @@ class _CsvFields:
             if at == len(line):
                 return row
             if not line.startswith(self._delimiter, at):
-                raise BadCopyData("a quoted value does not end as it began")
+                raise BadCopyData("a quoted CSV value is not closed properly")
             at += 1
 
     def _value(self, field: bytes, place: int) -> bytes | None:
+        """Unquote the field of the column at this index, and return None if it stands for NULL."""
         if self._quote not in field:
             return None if field == self._null and place not in self._never_null else field
         value = self._quoted.sub(self._content, field)
@@ -255,7 +262,9 @@ class _CsvFields:
 
 
 class _BinaryInput:
-    """A header, then per row the number of its values, and the length and bytes of each."""
+    """The parser for the binary format: a header, then for each row its number of values and each value's length and
+    bytes.
+    """
 
     def __init__(self) -> None:
         self._buffer = b""
@@ -292,7 +301,7 @@ class _BinaryInput:
         return []
 
     def _header(self) -> int:
-        """Where the rows begin."""
+        """Validate the binary header and return the offset of the first row."""
         if not self._buffer.startswith(BINARY_SIGNATURE):
             raise BadCopyData("COPY file signature not recognized")
         flags, extension = struct.unpack_from(">Ii", self._buffer, len(BINARY_SIGNATURE))
@@ -301,7 +310,10 @@ class _BinaryInput:
         return _HEADER_BYTES + extension
 
     def _row(self, position: int) -> tuple[Row | None, int] | None:
-        """The row there, and where the next begins; None for the end mark, and if more bytes are needed."""
+        """Parse the row at an offset, and return it with the next offset. The row is None for the end marker.
+
+        Returns None if more bytes are needed.
+        """
         buffer, available = self._buffer, len(self._buffer)
         if position + 2 > available:
             return None

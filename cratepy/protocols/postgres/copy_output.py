@@ -1,7 +1,7 @@
-"""Rows → what a client gets from COPY … TO STDOUT: a CopyData message for each, as PostgreSQL sends them.
+"""Encodes rows for COPY … TO STDOUT, with one CopyData message per row as PostgreSQL sends them.
 
-Formats: PostgreSQL docs, "COPY", File Formats. Clients that read rows rely on one in each message, and on the header of the binary format standing
-before the first.
+Clients that read rows rely on that, and on the binary format's header being in the same message as the first row.
+Formats: PostgreSQL docs, "COPY", File Formats.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from cratepy.protocols.postgres.text import text_encoder
 _CONTROLS: Final = {b"\b": b"\\b", b"\f": b"\\f", b"\n": b"\\n", b"\r": b"\\r", b"\t": b"\\t", b"\v": b"\\v"}
 _BINARY_HEADER: Final = BINARY_SIGNATURE + bytes(8)
 _BINARY_END: Final = b"\xff\xff"
-#: The kind and the length that begin a message.
+#: The type byte and the length that start a message.
 _FRAME_BYTES: Final = 5
 _INT4 = struct.Struct(">i").pack
 
 
 def copy_output(copy_format: CopyFormat, columns: Sequence[OutputColumn]) -> BinaryOutput | LineOutput:
-    """The encoder of a format, for the rows of one result."""
+    """Return the encoder of a COPY format for one result."""
     return BinaryOutput(columns) if copy_format.name == "binary" else LineOutput(copy_format, columns)
 
 
@@ -41,7 +41,7 @@ def _message(data: bytes) -> bytes:
 
 
 class BinaryOutput:
-    """But for their first letter, the messages are DataRows."""
+    """The encoder for the binary format, whose messages are DataRows apart from their type byte."""
 
     def __init__(self, columns: Sequence[OutputColumn]) -> None:
         self.formats = (1,) * len(columns)
@@ -50,11 +50,11 @@ class BinaryOutput:
         self._begin = _BINARY_HEADER
 
     def header(self) -> bytes:
-        """Nothing: it stands before the first row, in the same message."""
+        """Return no bytes. The binary header is sent in the first row's message."""
         return b""
 
     def rows(self, rows: Iterable[Sequence[Any]]) -> bytes:
-        """A message for each row."""
+        """Encode rows as one CopyData message each."""
         parts = []
         for row in rows:
             parts.append(_message(self._begin + self._encoder.encode([row])[5:]))
@@ -62,7 +62,7 @@ class BinaryOutput:
         return b"".join(parts)
 
     def batch(self, batch: pa.RecordBatch) -> bytes:
-        """:meth:`rows` of a batch with these columns, column by column."""
+        """Encode an Arrow batch as one CopyData message per row, working column by column."""
         first = b""
         if self._begin and batch.num_rows:
             values = [from_arrow(batch.column(i).slice(0, 1), column.type) for i, column in enumerate(self._columns)]
@@ -71,12 +71,12 @@ class BinaryOutput:
         return first + encode_batch(self._encoder, batch, kind=b"d")
 
     def end(self) -> bytes:
-        """What follows the last row."""
+        """Return the CopyData message with the end marker, preceded by the header if there were no rows."""
         return _message(self._begin + _BINARY_END)
 
 
 class LineOutput:
-    """Text and CSV: a line for each row."""
+    """The encoder for the text and CSV formats, with one line per row."""
 
     def __init__(self, copy_format: CopyFormat, columns: Sequence[OutputColumn]) -> None:
         self.formats = (0,) * len(columns)
@@ -88,7 +88,7 @@ class LineOutput:
         self._cells = [_Cells(copy_format, column.name) for column in columns]
 
     def header(self) -> bytes:
-        """The line that names the columns, if the client wants one."""
+        """Return the CopyData message with the column names, or no bytes if the format has no header."""
         if not self._format.has_header:
             return b""
         return self._line(
@@ -96,7 +96,7 @@ class LineOutput:
         )
 
     def rows(self, rows: Iterable[Sequence[Any]]) -> bytes:
-        """A message for each row."""
+        """Encode rows as one CopyData message each."""
         return b"".join([self._row(row) for row in rows])
 
     def _row(self, row: Sequence[Any]) -> bytes:
@@ -114,7 +114,7 @@ class LineOutput:
         return _message(line)
 
     def batch(self, batch: pa.RecordBatch) -> bytes | memoryview:
-        """:meth:`rows` of a batch with these columns, column by column."""
+        """Encode an Arrow batch as one CopyData message per row, working column by column."""
         count, width = batch.num_rows, len(self._columns)
         if self._format.encoding != "utf-8" or not width:
             values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(self._columns)]
@@ -128,11 +128,14 @@ class LineOutput:
         return joined_bytes([fixed_array(header.tobytes(), count, 5), *parts])
 
     def file_header(self) -> bytes:
-        """Return the header line as it stands in a file, without the frame of a message."""
+        """Return the header line for a file, without the message framing."""
         return self.header()[_FRAME_BYTES:]
 
     def file_lines(self, batch: pa.RecordBatch) -> bytes:
-        """Return the lines of a batch as they stand in a file in UTF-8. Further columns of the batch are ignored."""
+        """Return the lines of a batch for a UTF-8 file, without message framing.
+
+        Extra columns of the batch are ignored.
+        """
         return bytes(joined_bytes(self._line_parts(batch)))
 
     def _line_parts(self, batch: pa.RecordBatch) -> list[Any]:
@@ -145,18 +148,18 @@ class LineOutput:
         return parts
 
     def end(self) -> bytes:
-        """Nothing follows the last row."""
+        """Return no bytes, because these formats have no trailer."""
         return b""
 
 
 class _Cells:
-    """How the values of one column stand in a line."""
+    """Quotes or escapes the values of one column for the text or CSV format."""
 
     def __init__(self, copy_format: CopyFormat, name: str) -> None:
         self._is_csv = copy_format.name == "csv"
         self._quote, self._escape = copy_format.quote.encode(), copy_format.escape.encode()
         delimiter = copy_format.delimiter.encode()
-        #: Values with one of these characters, and these whole values, are not written as they are.
+        #: Values that contain one of these characters, or equal one of the values below, need quoting or escaping.
         characters = (
             b"\r\n" + re.escape(delimiter + self._quote) if self._is_csv else b"\\\\\b\f\n\r\t\v" + re.escape(delimiter)
         )
@@ -174,7 +177,10 @@ class _Cells:
         return self._quote + value.replace(self._quote, self._escape + self._quote) + self._quote
 
     def all(self, values: pa.Array) -> pa.Array:
-        """Few columns have anything special."""
+        """Quote or escape a whole binary array.
+
+        The array is returned unchanged if no value needs it, which is the usual case.
+        """
         is_special = pc.match_substring_regex(values, self._special.pattern.decode("latin-1"))
         if self._alone:
             is_special = pc.or_(is_special, pc.is_in(values, pa.array(self._alone, pa.binary())))

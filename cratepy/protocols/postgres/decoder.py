@@ -1,11 +1,11 @@
-"""Bytes of a PostgreSQL client → messages, as they arrive.
+"""Decodes the bytes from a PostgreSQL client into messages, however the bytes are split.
 
-In: chunks of bytes, cut anywhere. Out: messages of ``messages``. Lengths are checked before anything of that size is
-kept. A frame that is no message raises ProtocolViolation: the stream cannot be trusted after it, the caller answers
-08P01 and closes. Source: PostgreSQL docs, "Message Formats"; ``pq_getmessage``.
+A length is checked before that many bytes are buffered. An invalid frame raises ProtocolViolation. The stream cannot be
+trusted after that, so the caller replies 08P01 and closes it. Sources: PostgreSQL docs, "Message Formats";
+``pq_getmessage``.
 
-:meth:`FrontendDecoder.take_repeats` is the fast path of executemany: it takes Bind/Execute pairs that differ only in
-the values of the parameters, without making messages of them.
+:meth:`FrontendDecoder.take_repeats` is the fast path for executemany. It consumes Bind/Execute pairs that differ only
+in their parameter values, without building messages.
 """
 
 from __future__ import annotations
@@ -48,22 +48,25 @@ _KNOWN_TYPES: Final = frozenset(b"QPBDEHSCpXFdcf")
 _SYNC = Sync()
 _FLUSH = Flush()
 _TERMINATE = Terminate()
-#: Execute of the unnamed portal without a row limit, which is nearly every Execute there is.
+#: An Execute of the unnamed portal without a row limit, which is by far the most common form.
 _EXECUTE = Execute("", 0)
 _EXECUTE_ALL: Final = b"\0\0\0\0\0"
 
 
 class FrontendDecoder:
-    """One client's byte stream. First :meth:`next_startup` until a StartupMessage, then :meth:`next_message`."""
+    """The decoder of one client's bytes.
+
+    Call :meth:`next_startup` until it returns a StartupMessage, then :meth:`next_message`.
+    """
 
     def __init__(self, *, message_bytes_max: int = limits.PG_MESSAGE_BYTES_MAX) -> None:
         self._buffer = b""
         self._position = 0
         self._chunks: list[bytes] = []
         self._chunk_bytes = 0
-        #: Bytes that must be there before the buffer is worth joining again: a big message arrives in many chunks.
+        #: The bytes needed before the chunks are joined again, so that a large message is joined only once.
         self._wanted_bytes = 0
-        #: Longer messages are refused; a client that has logged in may send more.
+        #: Longer messages are refused. The limit is raised after authentication.
         self.message_bytes_max = message_bytes_max
         self._last_bind: Bind | None = None
 
@@ -88,11 +91,11 @@ class FrontendDecoder:
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that wait for the rest of their message."""
+        """Return the number of received bytes that have not been decoded yet."""
         return len(self._buffer) - self._position + self._chunk_bytes
 
     def next_startup(self) -> StartupPhaseMessage | None:
-        """The next message before start-up, or None if more bytes are needed."""
+        """Decode the next message of the startup phase, or return None if more bytes are needed."""
         available = len(self._buffer) - self._position
         if available < 4:
             return None
@@ -107,7 +110,7 @@ class FrontendDecoder:
         return _decode_startup(payload)
 
     def next_message(self) -> FrontendMessage | None:
-        """The next message, or None if more bytes are needed."""
+        """Decode the next message, or return None if more bytes are needed."""
         buffer, position = self._buffer, self._position
         available = len(buffer) - position
         if available < 5:
@@ -136,7 +139,10 @@ class FrontendDecoder:
             raise ProtocolViolation(f"invalid message format of message type {chr(kind)}") from error
 
     def _repeated_bind(self, buffer: bytes, start: int, end: int) -> Bind | None:
-        """A Bind like the last one but for its values, at half the price; None if it is not."""
+        """Decode a Bind that differs from the previous one only in its values, at half the usual cost.
+
+        Return None otherwise.
+        """
         last = self._last_bind
         if last is None or not buffer.startswith(last.head, start) or not buffer.endswith(last.tail, start, end):
             return None
@@ -162,21 +168,22 @@ class FrontendDecoder:
         )
 
     def has_next(self, frames: bytes) -> bool:
-        """Whether exactly these bytes stand next in the buffer."""
+        """Return True if the undecoded data starts with exactly these bytes."""
         return self._buffer.startswith(frames, self._position)
 
     def skip(self, size: int) -> None:
-        """Leave out frames that :meth:`has_next` has seen."""
+        """Consume ``size`` bytes that :meth:`has_next` has matched."""
         self._position += size
         assert self._position <= len(self._buffer)
 
     def take_repeats(
         self, *, head: bytes, tail: bytes, after: bytes, parameter_count: int, rows_max: int
     ) -> Repeats | None:
-        """Parameters of the Binds that stand next in the buffer, each complete and followed by ``after``; None: no such.
+        """Consume consecutive complete Binds with this ``head`` and ``tail``, and return their parameters, or None if
+        there are none.
 
-        ``after`` are the frames between one Bind and the next (``[Describe] Execute``). The first frame that differs
-        in anything but values ends the run and is left for :meth:`next_message`.
+        Each Bind must be followed by ``after``, the frames between two Binds (``[Describe] Execute``). The first frame
+        that differs in anything but its values is left for :meth:`next_message`.
         """
         buffer = self._buffer
         if not rows_max or not buffer.startswith(head, self._position + 5):
@@ -192,7 +199,10 @@ class FrontendDecoder:
         return taken
 
     def _next_frames(self, head: bytes, after: bytes, rows_max: int) -> tuple[list[int], list[int]]:
-        """As :func:`frames_between`, from one frame to the next."""
+        """Return the start and end offsets of the repeated Binds by walking frame by frame.
+
+        This is the general path for when :func:`find_repeated_binds` fails.
+        """
         buffer = self._buffer
         position = self._position
         available = len(buffer)
@@ -250,6 +260,7 @@ def _decode_message(kind: int, buffer: bytes, start: int, end: int) -> FrontendM
 
 
 def _text(buffer: bytes, start: int, end: int) -> tuple[str, int]:
+    """Read a NUL-terminated string, and return it with the offset after it."""
     stop = buffer.index(b"\0", start, end)
     return buffer[start:stop].decode(), stop + 1
 
@@ -297,6 +308,7 @@ def _bind(buffer: bytes, start: int, end: int) -> Bind:
 
 
 def _formats(buffer: bytes, at: int, end: int) -> tuple[tuple[int, ...], int]:
+    """Read a list of format codes, and return it with the offset after it."""
     if at + 2 > end:
         raise ValueError("length")
     count = _COUNT(buffer, at)[0]

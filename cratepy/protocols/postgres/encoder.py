@@ -1,7 +1,7 @@
-"""Backend messages → bytes. Formats: PostgreSQL docs, "Message Formats".
+"""Encodes the messages that the server sends. Formats: PostgreSQL docs, "Message Formats".
 
-``ErrorResponse`` carries severity twice (``S``, ``V``), SQLSTATE, message and, where known, the position in the
-statement. The stack traces CrateDB puts into ``W`` are not for clients.
+``ErrorResponse`` carries the severity twice (``S`` and ``V``), the SQLSTATE, the message and, if known, the position in
+the statement. Unlike CrateDB, it has no stack trace in ``W``.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ EMPTY_QUERY_RESPONSE: Final = b"I\0\0\0\x04"
 READY_FOR_QUERY: Final = {status: b"Z\0\0\0\x05" + status.encode() for status in "ITE"}
 #: Major and minor version as in a StartupMessage.
 _PROTOCOL_3_0: Final = 3 << 16
-#: The answers to SSLRequest and GSSENCRequest: go on encrypted; not here, go on in the clear.
+#: The replies to SSLRequest and GSSENCRequest: continue encrypted, or continue unencrypted.
 ENCRYPTED: Final = b"S"
 REFUSED: Final = b"N"
 
@@ -35,7 +35,7 @@ def _message(kind: bytes, payload: bytes) -> bytes:
 
 
 def authentication_sasl(mechanisms: Sequence[str]) -> bytes:
-    """Asks for a password by one of the mechanisms."""
+    """Encode AuthenticationSASL, which asks the client to authenticate with one of the mechanisms."""
     return _message(b"R", struct.pack(">i", 10) + b"".join(name.encode() + b"\0" for name in mechanisms) + b"\0")
 
 
@@ -56,9 +56,10 @@ def backend_key_data(process_id: int, secret: int) -> bytes:
 
 
 def negotiate_protocol_version(unrecognized: Sequence[str]) -> bytes:
-    """Says that the connection goes on with protocol 3.0, and which options of the client are not known.
+    """Encode NegotiateProtocolVersion, which selects protocol 3.0 and lists the client's unrecognized options.
 
-    The version is sent whole, major and minor: libpq takes a bare minor version for a protocol before 3.0 and hangs up.
+    Both the major and the minor version are sent. libpq takes a bare minor version for a protocol before 3.0 and
+    disconnects.
     """
     names = b"".join(name.encode() + b"\0" for name in unrecognized)
     return _message(b"v", struct.pack(">ii", _PROTOCOL_3_0, len(unrecognized)) + names)
@@ -74,7 +75,7 @@ def parameter_description(type_oids: Sequence[int]) -> bytes:
 
 
 def row_description(columns: Sequence[OutputColumn], formats: Sequence[int] = ()) -> bytes:
-    """``formats`` as in Bind: none is all text, one is for all columns, else one each."""
+    """Encode RowDescription. ``formats`` are as in Bind: none for all text, one for all columns, or one per column."""
     parts = [struct.pack(">H", len(columns))]
     codes = column_formats(formats, len(columns))
     for column, code in zip(columns, codes, strict=True):
@@ -85,7 +86,7 @@ def row_description(columns: Sequence[OutputColumn], formats: Sequence[int] = ()
 
 
 def column_formats(formats: Sequence[int], count: int) -> tuple[int, ...]:
-    """The format code of every column of a result."""
+    """Expand the format codes of a Bind to one code for each of ``count`` columns."""
     if not formats:
         return (0,) * count
     if len(formats) == 1:
@@ -102,7 +103,7 @@ def _type_modifier(data_type: DataType) -> int:
 
 
 def copy_response(kind: bytes, formats: Sequence[int]) -> bytes:
-    """CopyInResponse (G) or CopyOutResponse (H): the format of the rows, and of each column."""
+    """Encode CopyInResponse (``kind`` G) or CopyOutResponse (H) with the format of each column."""
     return _message(kind, struct.pack(f">bH{len(formats)}h", max(formats, default=0), len(formats), *formats))
 
 
@@ -115,6 +116,7 @@ def notice_response(message: str, *, severity: str = "NOTICE", sqlstate: str = "
 
 
 def _fields(severity: str, sqlstate: str, message: str, position: int | None) -> bytes:
+    """Encode the fields of an ErrorResponse or a NoticeResponse."""
     # A NUL would end the field early.
     clean = message.replace("\0", "�")
     text = f"S{severity}\0V{severity}\0C{sqlstate}\0M{clean}\0"

@@ -1,8 +1,8 @@
-"""Text of temporal values → SQL values: what clients write as text parameters.
+"""Parses the text parameters that PostgreSQL clients send for timestamps, times, intervals and IP addresses.
 
-In: ``2026-11-20 13:00:00+02``, ``1 day 02:00``, ``P1DT2H``, ``10:11:12+02:00``. Out: SQL values of
-``cratepy.model.types``. Raises ValueError; the caller says which type was wanted. These are the spellings of
-PostgreSQL's output styles and ISO 8601; the many more that ``CAST`` takes are the business of ``functions``.
+It accepts PostgreSQL's output styles and ISO 8601, such as ``2026-11-20 13:00:00+02``, ``1 day 02:00``, ``P1DT2H`` and
+``10:11:12+02:00``. The parsers raise ValueError, and the caller adds the type's name. ``CAST`` uses
+:mod:`cratepy.functions.parsing` instead.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _UNITS: Final[dict[str, tuple[float, float, float]]] = {
 
 
 def timestamp_ms(text: str, *, with_zone: bool) -> int:
-    """Milliseconds since 1970; a zone in the text is honoured for ``timestamptz`` and ignored for ``timestamp``.
+    """Parse a timestamp into milliseconds since 1970. A UTC offset in the text is ignored unless ``with_zone`` is true.
 
     A bare integer is milliseconds, as in CrateDB.
     """
@@ -68,11 +68,12 @@ def timestamp_ms(text: str, *, with_zone: bool) -> int:
 
 
 def date_ms(text: str) -> int:
-    """Milliseconds of the midnight of the day."""
+    """Parse a date or timestamp, and return the midnight of its day in milliseconds since 1970."""
     return timestamp_ms(text, with_zone=False) // _DAY_MS * _DAY_MS
 
 
 def _days(year: int, month: int, day: int) -> int:
+    """Return the days since 1970-01-01 of a Gregorian date in any year."""
     cycles, year_in_cycle = divmod(year - 1, 400)
     return date(year_in_cycle + 1, month, day).toordinal() - _EPOCH_DAYS + cycles * 146_097
 
@@ -88,7 +89,7 @@ def _offset_seconds(zone: str) -> int:
 
 
 def timetz_value(text: str) -> list[int]:
-    """[microseconds of the day, seconds east of UTC]."""
+    """Parse a time with time zone into ``[microseconds of the day, seconds east of UTC]``."""
     match = _TIMETZ.match(text)
     if match is None:
         raise ValueError(text)
@@ -101,12 +102,12 @@ def timetz_value(text: str) -> list[int]:
 
 
 def ip_text(text: str) -> str:
-    """The normal form of an address. Raises ValueError."""
+    """Return an IP address in its normal form. Raise ValueError if it is invalid."""
     return normal_address(text.strip())
 
 
 def interval_value(text: str) -> list[int]:
-    """[months, days, milliseconds] of PostgreSQL's or ISO 8601's spelling."""
+    """Parse an interval in PostgreSQL's or ISO 8601's format into ``[months, days, milliseconds]``."""
     match = _ISO_INTERVAL.match(text)
     if match is not None and any(match.groups()[1:]):
         sign = -1 if match.group(1) else 1
@@ -129,7 +130,7 @@ def interval_value(text: str) -> list[int]:
     if not rest:
         raise ValueError(text)
     months, days_total, ms_total = total
-    # Fractions go down one unit: a month has 30 days, a day 24 hours.
+    # Fractions carry down to the next unit, with 30 days in a month and 24 hours in a day.
     days_total += (months - int(months)) * 30
     ms_total += (days_total - int(days_total)) * _DAY_MS
     return [sign * int(months), sign * int(days_total), sign * round(ms_total)]

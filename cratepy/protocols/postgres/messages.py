@@ -1,7 +1,7 @@
-"""Frontend messages as nouns, in the names of PostgreSQL's protocol documentation (chapter "Message Formats").
+"""Defines the messages that a client sends, named as in PostgreSQL's "Message Formats".
 
-``msgspec.Struct`` without garbage collection: a message lives for microseconds and there are hundreds of thousands of
-them a second.
+They are ``msgspec.Struct`` types that the garbage collector does not track, because a message lives for microseconds
+and there are hundreds of thousands per second.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ class CancelRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class StartupMessage(msgspec.Struct, frozen=True):
-    """``unrecognized`` are the ``_pq_.`` options; ``minor`` is the protocol's minor version (major is 3)."""
+    """The message that starts a session.
+
+    ``minor`` is the version of protocol 3, and ``unrecognized`` lists ``_pq_.`` options.
+    """
 
     minor: int
     parameters: dict[str, str]
@@ -41,8 +44,11 @@ class Parse(msgspec.Struct, frozen=True, gc=False):
 
 
 class Bind(msgspec.Struct, frozen=True, gc=False):
-    """``head`` are the payload's bytes before the first parameter value, ``tail`` those after the last: equal heads and
-    tails mean another Bind of the same statement in the same formats (see ``FrontendDecoder.take_repeats``)."""
+    """Binds parameter values to a prepared statement, creating a portal.
+
+    ``head`` is the payload before the first value and ``tail`` the payload after the last. Binds with equal heads and
+    tails are for the same statement and formats (see ``FrontendDecoder.take_repeats``).
+    """
 
     portal: str
     statement: str
@@ -54,14 +60,14 @@ class Bind(msgspec.Struct, frozen=True, gc=False):
 
 
 class Describe(msgspec.Struct, frozen=True, gc=False):
-    """``kind`` is ``S`` or ``P``."""
+    """Requests the description of a prepared statement (``kind`` S) or a portal (P)."""
 
     kind: str
     name: str
 
 
 class Execute(msgspec.Struct, frozen=True, gc=False):
-    """``row_limit`` 0 is no limit."""
+    """Runs a portal. A ``row_limit`` of 0 means no limit."""
 
     portal: str
     row_limit: int

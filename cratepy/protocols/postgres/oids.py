@@ -1,7 +1,7 @@
-"""OIDs that clients send for parameters → SQL types.
+"""Maps the parameter OIDs of a Parse message to SQL types.
 
-In: an OID of a Parse message. Out: the SQL type, or None where the type is to be inferred. Besides the OIDs of
-``cratepy.model.types`` clients send their own habits: ``text``, ``name``, ``oid`` and the arrays of them, ``jsonb``, ``inet``.
+Besides the OIDs of ``cratepy.model.types``, clients commonly send ``text``, ``name``, ``oid``, their arrays, ``jsonb``
+and ``inet``.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from cratepy.model.types import (
     type_oid,
 )
 
-#: unspecified, unknown, void and the pseudo types: infer.
+#: The OIDs for which the type is inferred: unspecified, unknown, void and the pseudo-types.
 UNSPECIFIED_OIDS: Final = frozenset({0, 705, 2276, 2278, 2283})
 BYTEA_OID: Final = 17
 CHAR_OID: Final = 18
@@ -44,7 +44,7 @@ def _types_by_oid() -> dict[int, DataType]:
         found[facts.oid] = DataType(kind)
         if facts.array_oid != facts.oid:
             found[facts.array_oid] = array_of(DataType(kind))
-    # Text by its other names. A parameter declared bpchar or bit has no declared length: it must not be cut.
+    # Other string types. A parameter declared bpchar or bit has no length, so it must not be truncated.
     for oid, array_oid in ((25, 1009), (19, 1003), (18, 1002), (1042, 1014)):
         found[oid] = TEXT
         found[array_oid] = array_of(TEXT)
@@ -67,7 +67,10 @@ TYPE_NAMES_BY_OID: Final[dict[int, str]] = {
 
 
 def parameter_type(oid: int, state: ClusterState | None = None) -> DataType | None:
-    """The type of a declared parameter; None: infer it. Raises TypeUnknown with CrateDB's words."""
+    """Return the SQL type for a parameter's OID, or None if it is to be inferred.
+
+    Raise TypeUnknown for an unknown OID.
+    """
     if oid in UNSPECIFIED_OIDS:
         return None
     found = PARAMETER_TYPES.get(oid)

@@ -1,8 +1,7 @@
-"""Parameter bytes → SQL values.
+"""Decodes parameter bytes, in text or binary format, into SQL values. Bulk writes decode whole columns at once.
 
-In: the type of a parameter (and the OID the client declared, if it did), the format, bytes. Out: SQL values. Whole
-columns of bytes are decoded at once where the bulk path needs it. Everything that does not fit raises ConversionError;
-wrong lengths of binary values are a ProtocolViolation, as in PostgreSQL (``insufficient data left in message``).
+An invalid value raises ConversionError. A binary value of the wrong length raises ProtocolViolation, as in PostgreSQL
+(``insufficient data left in message``).
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ Decoder = Callable[[bytes], Any]
 ColumnDecoder = Callable[[Sequence[bytes | None] | RepeatedColumn], ParameterColumn]
 
 _DAY_MS: Final = 86_400_000
-#: PostgreSQL's bound on the dimensions of an array.
+#: PostgreSQL's limit on the dimensions of an array.
 ARRAY_DIMENSIONS_MAX: Final = 6
 _INT_RANGES: Final = {
     "byte": (-128, 127),
@@ -57,7 +56,7 @@ _INT_RANGES: Final = {
     "regproc": (-(2**31), 2**32 - 1),
     "regtype": (-(2**31), 2**32 - 1),
 }
-#: Printable ASCII without quotes, commas, backslashes and braces; blanks only inside.
+#: Printable ASCII without quotes, commas, backslashes and braces. Spaces may occur only inside.
 _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?: ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?:,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
 _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?:,"[^"\\]*+")*+\}')
@@ -67,7 +66,7 @@ _FALSE: Final = frozenset({"f", "false", "n", "no", "off", "0", "fa", "fal", "fa
 
 
 def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -> Decoder:
-    """The decoder of one parameter: bytes (never NULL) → SQL value."""
+    """Return the function that decodes the bytes of one non-NULL parameter into a SQL value."""
     decode = _binary_decoder(data_type, declared_oid) if is_binary else _text_decoder(data_type, declared_oid)
 
     is_nested = data_type.element is not None or data_type.kind in ("object", "geo_shape", "json", "jsonb")
@@ -89,7 +88,10 @@ def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool
 
 
 def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -> ColumnDecoder:
-    """The decoder of a column of parameters; fixed-width binary columns without NULL are read in one go and stay numbers."""
+    """Return the function that decodes one parameter of many rows.
+
+    A fixed-width binary column without NULLs is read in one step and stays a NumPy array.
+    """
     decode = _items_decoder(data_type, declared_oid, is_binary=is_binary)
     kind = data_type.kind
     dtype = _COLUMN_DTYPES.get(kind) if is_binary else None
@@ -104,14 +106,16 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
         numbers = None if dtype is None else column.numbers(dtype)
         if numbers is None or (numbers := _sql_numbers(numbers, data_type)) is None:
             return decode(column.items())
-        # A real is the double that is as long as it, which only Python's conversion tells.
+        # A real is represented by the equal double, which the conversion to Python floats provides.
         return numbers.tolist() if kind == "real" else numbers
 
     return decode_column
 
 
 def is_read_at_once(data_type: DataType, declared_oid: int, column: RepeatedColumn, *, is_binary: bool) -> bool:
-    """Whether :func:`column_decoder` takes all values together, at some ns each, and not one by one, at up to some µs."""
+    """Return True if :func:`column_decoder` decodes this column vectorized, at nanoseconds per value instead of
+    microseconds.
+    """
     if data_type.kind == "text":
         return declared_oid not in (BYTEA_OID, JSONB_OID)
     return is_binary and data_type.kind in _COLUMN_DTYPES and not column.has_null
@@ -120,6 +124,7 @@ def is_read_at_once(data_type: DataType, declared_oid: int, column: RepeatedColu
 def _items_decoder(
     data_type: DataType, declared_oid: int, *, is_binary: bool
 ) -> Callable[[Sequence[bytes | None]], list[Any]]:
+    """Return the function that decodes a list of byte strings and Nones into a list of SQL values."""
     one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
     code = _COLUMN_CODES.get(data_type.kind) if is_binary else None
     if code is None:
@@ -176,14 +181,17 @@ def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
 
 
 def _text_integer(low: int, high: int, decode: Callable[[str], Any], data: bytes) -> Any:
-    """Most parameters are keys: plain digits are read without the calls of ``decode``."""
+    """Decode an integer in text format. Most parameters are keys, so plain digits skip the general ``decode``."""
     if data.isdigit() and low <= (value := int(data)) <= high:
         return value
     return decode(data.decode())
 
 
 def _plain_array(data: bytes, read_items: Callable[[Sequence[bytes | None]], list[Any]]) -> list[Any] | None:
-    """The items of ``{a,b}`` or ``{"a","b"}``, read together; None: :func:`_text_array` knows all forms, and what is wrong."""
+    """Decode a simple array literal such as ``{a,b}`` or ``{"a","b"}`` in one step, or return None.
+
+    :func:`_text_array` then handles the other forms and reports errors.
+    """
     items: Sequence[bytes | None]
     if _BARE_ITEMS.fullmatch(data):
         items = bare = data[1:-1].split(b",")
@@ -200,6 +208,7 @@ def _plain_array(data: bytes, read_items: Callable[[Sequence[bytes | None]], lis
 
 
 def _text_value(data_type: DataType) -> Callable[[str], Any]:
+    """Return the function that parses a string into a SQL value of the type."""
     kind = data_type.kind
     if kind == "array":
         leaf, depth = _leaf_and_depth(data_type)
@@ -213,7 +222,7 @@ def _text_value(data_type: DataType) -> Callable[[str], Any]:
 
 
 def _leaf_and_depth(data_type: DataType) -> tuple[DataType, int]:
-    """What an array holds below all its dimensions, and how many those are."""
+    """Return the innermost element type of an array type and its number of dimensions."""
     depth = 0
     while data_type.kind == "array":
         assert data_type.element is not None
@@ -226,6 +235,7 @@ def _same(text: str) -> str:
 
 
 def _in_range(value: int, kind: str) -> int:
+    """Return an integer, or raise ConversionError if it does not fit the type. Unsigned oids become signed."""
     low, high = _INT_RANGES[kind]
     if not low <= value <= high:
         raise ConversionError(f"Cannot cast value `{value}` to type `{kind}`")
@@ -242,7 +252,7 @@ def _boolean(text: str) -> bool:
 
 
 def _numeric(text: str) -> str:
-    """Canonical decimal text without exponent."""
+    """Parse a numeric into decimal text without an exponent. Raise ValueError if it is invalid or not finite."""
     try:
         value = decimal.Decimal(text.strip())
     except decimal.InvalidOperation as error:
@@ -305,7 +315,7 @@ _TEXT: Final[dict[str, Callable[[str], Any]]] = {
 
 
 def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: str) -> list[Any]:
-    """``{a,"b c",NULL,{…}}``; nested braces are further dimensions. ``[…]`` is JSON, which nested arrays print as."""
+    """Parse an array literal such as ``{a,"b c",NULL,{…}}``, or the JSON ``[…]`` in which nested arrays are printed."""
     stripped = without_array_bounds(text)
     if stripped[:1] == "[":
         return _json_items(msgspec.json.decode(stripped, type=list), decode, depth, leaf_kind)
@@ -318,7 +328,7 @@ def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: 
 
 
 def _json_items(values: list[Any], decode: Callable[[str], Any], depth: int, leaf_kind: str) -> list[Any]:
-    """The items of a JSON array as values of the leaf's kind: scalars are read as their text would be."""
+    """Convert the items of a JSON array to the element type. Scalars are parsed from their text."""
     items: list[Any] = []
     for value in values:
         if value is None or (depth == 1 and isinstance(value, dict | list) and leaf_kind in _JSON_LIKE):
@@ -332,12 +342,15 @@ def _json_items(values: list[Any], decode: Callable[[str], Any], depth: int, lea
     return items
 
 
-#: Kinds whose values are objects or lists themselves.
+#: The kinds whose values are themselves objects or lists.
 _JSON_LIKE: Final = frozenset({"object", "geo_shape", "geo_point", "float_vector"})
 
 
 def _array_level(text: str, position: int, decode: Callable[[str], Any], depth: int) -> tuple[list[Any], int]:
-    """The items between two braces with ``depth`` dimensions to go; fewer or more of them than the type has fit nothing."""
+    """Parse the braced list at ``position``, which must have exactly ``depth`` dimensions.
+
+    Return it and the next position.
+    """
     if text[position : position + 1] != "{":
         raise ValueError(text)
     values: list[Any] = []
@@ -364,13 +377,14 @@ def _array_level(text: str, position: int, decode: Callable[[str], Any], depth: 
 
 
 def _array_item(text: str, position: int, decode: Callable[[str], Any]) -> tuple[Any, int]:
+    """Parse one quoted or bare array element, and return it with the next position."""
     if text[position] != '"':
         end = position
         while text[end] not in ",}":
             end += 2 if text[end] == "\\" else 1
         raw = text[position:end].rstrip(ARRAY_PADDING)
         if (len(raw) - len(raw.rstrip("\\"))) % 2:
-            raw = text[position : position + len(raw) + 1]  # An escaped space is no padding.
+            raw = text[position : position + len(raw) + 1]  # An escaped space is not padding.
         if not raw or raw[0] == "{":
             raise ValueError(text)
         return (None if raw.upper() == "NULL" else decode(unescape_array_item(raw))), end
@@ -411,14 +425,14 @@ def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
 
 
 def _binary_composite(data_type: DataType, data: bytes) -> str:
-    """The number of attributes, then oid, length and bytes of each."""
+    """Decode a binary composite value: the number of attributes, then the oid, length and bytes of each."""
     if _SIZE_AT(data)[0] != len(data_type.attributes):
         raise ValueError("attributes")
     parts, position = [], 4
     for field in data_type.attributes:
         parts += _items(data, position + 4, 1, _binary_decoder(field.type, 0))
         position += 8 + max(_SIZE_AT(data, position + 4)[0], 0)
-    # Read again, for the lengths and scales of the attributes.
+    # Parse the text again to apply the lengths and scales of the attributes.
     return constructed_value(composite_text(parts, data_type), TEXT, data_type, is_implicit=True)
 
 
@@ -434,6 +448,7 @@ def _binary_range(data_type: DataType, data: bytes) -> str:
 
 
 def _exactly(code: str, data: bytes) -> Any:
+    """Unpack one value with a struct format. Raise struct.error unless the data has exactly that size."""
     return struct.unpack(code, data)[0]
 
 
@@ -469,7 +484,11 @@ def _binary_interval(data: bytes) -> list[int]:
 
 
 def _binary_address(data: bytes) -> str:
-    """Text, as its type is told to be, or PostgreSQL's inet, which clients declare: family, bits, is_cidr, length, bytes."""
+    """Decode a binary IP parameter, which is text (the advertised type) or, if the client declares it, PostgreSQL's
+    inet.
+
+    An inet consists of family, mask bits, is-cidr flag, length and address.
+    """
     if data[:1] not in (b"\x02", b"\x03"):
         return ip_text(data.decode())
     _family, bits, _is_cidr, size = struct.unpack_from(">BBBB", data)
@@ -530,7 +549,7 @@ _BINARY: Final[dict[str, Decoder]] = {
 
 
 def _other_integer(decode: Decoder, kind: str) -> Decoder:
-    """The decoder of items declared as one type for an array of integers of another."""
+    """Wrap an element decoder so that it accepts only integers in the range of the type ``kind``."""
 
     def checked(data: bytes) -> int:
         value = decode(data)
@@ -542,9 +561,9 @@ def _other_integer(decode: Decoder, kind: str) -> Decoder:
 
 
 def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
-    """Any array: the message names the element's OID and the size of every dimension.
+    """Decode a binary array, whose header gives the element's OID and the size of each dimension.
 
-    A type with ``depth`` dimensions has only values with as many, and one of integers only integers in its range.
+    It must have exactly ``depth`` dimensions, and the elements of an integer array must be in their type's range.
     """
     dimensions, _flags, element_oid = struct.unpack_from(">iiI", data)
     if dimensions == 0:
@@ -564,7 +583,7 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
         decode = _other_integer(decode, leaf.kind)
     position = 12 + 8 * dimensions
     count = math.prod(sizes)
-    # Every element takes at least its length of four bytes: a huge count cannot make a huge list.
+    # Each element takes at least four bytes, so a huge count cannot allocate a huge list.
     if min(sizes) < 0 or count * 4 > len(data) - position:
         raise struct.error("array")
     is_same_kind = leaf is None or leaf.kind == element.kind or leaf.kind not in _INT_RANGES
@@ -577,6 +596,7 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
 
 
 def _items(data: bytes, position: int, count: int, decode: Decoder) -> list[Any]:
+    """Decode ``count`` length-prefixed values from ``position``. A length of -1 is NULL."""
     values: list[Any] = []
     end = len(data)
     for _ in range(count):
@@ -594,7 +614,7 @@ def _items(data: bytes, position: int, count: int, decode: Decoder) -> list[Any]
 
 
 def _fixed_items(data: bytes, position: int, count: int, element: DataType) -> list[Any] | None:
-    """:func:`_items` of numbers or times without a NULL, all together; None of others."""
+    """Decode fixed-width array elements in one step. Return None if there is a NULL or the type has no fixed width."""
     dtype = _COLUMN_DTYPES.get(element.kind)
     if dtype is None or len(data) - position != count * (4 + np.dtype(dtype).itemsize):
         return None
@@ -606,7 +626,7 @@ def _fixed_items(data: bytes, position: int, count: int, element: DataType) -> l
 
 
 def _sql_numbers(numbers: Any, data_type: DataType) -> Any:
-    """The SQL values of numbers as they come on the wire; None if a time is infinite."""
+    """Convert a NumPy array of wire values to SQL values. Return None if a timestamp is infinite."""
     if data_type.kind == "boolean":
         return numbers != 0
     if not data_type.is_timestamp:

@@ -1,8 +1,8 @@
-"""Parameters of many Binds of one statement, left where they lie in the received bytes.
+"""Locates the parameters of many Binds of one statement in the received bytes, without copying them.
 
-In: the bytes, and where the frames are. Out: per parameter a :class:`RepeatedColumn`, whose fixed-width values become
-numbers in one go. A module of its own because executemany spends its time here: a bytes object per value was two fifths of it.
-Source: PostgreSQL docs, "Message Formats", Bind.
+Each parameter becomes a :class:`RepeatedColumn`, whose fixed-width values are converted to numbers in one step.
+executemany spends its time here, and creating a bytes object per value took two fifths of it. Source: PostgreSQL docs,
+"Message Formats", Bind.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from cratepy.records import dataclass
 
-#: Texts of more bytes than this on average are faster copied one by one.
+#: Strings that are longer than this on average are copied faster one by one.
 _TEXT_BYTES: Final = 48
 _NON_ASCII: Final = 0x80
 _BIND: Final = ord("B")
@@ -23,11 +23,11 @@ _BIND: Final = ord("B")
 
 @dataclass(frozen=True, slots=True)
 class RepeatedColumn:
-    """One parameter of each Bind."""
+    """The values of one parameter across many Binds, as offsets into the received bytes."""
 
     buffer: bytes
     starts: np.ndarray
-    #: Bytes of each value; -1 is NULL.
+    #: The length of each value, or -1 for NULL.
     sizes: np.ndarray
 
     @property
@@ -40,7 +40,10 @@ class RepeatedColumn:
         return [None if size < 0 else buffer[at : at + size] for at, size in places]
 
     def texts(self) -> pa.StringArray | None:
-        """The values as texts, copied together at once; None if they are long, or one is no UTF-8: then one by one."""
+        """Copy the values into an Arrow string array in one step.
+
+        Returns None if they are long or one is not valid UTF-8. The caller then decodes them one by one.
+        """
         count = len(self.sizes)
         offsets: np.ndarray = np.zeros(count + 1, dtype=np.int32)
         sizes = np.maximum(self.sizes, 0)
@@ -62,7 +65,7 @@ class RepeatedColumn:
         return texts
 
     def numbers(self, dtype: str) -> np.ndarray | None:
-        """The values as numbers of this format; None if some are NULL or of another size."""
+        """Return the values as a NumPy array of ``dtype``, or None if any is NULL or has another size."""
         width = np.dtype(dtype).itemsize
         if not bool((self.sizes == width).all()):
             return None
@@ -72,7 +75,7 @@ class RepeatedColumn:
 
 @dataclass(frozen=True, slots=True)
 class Repeats:
-    """Parameters by column, as many values in each as there are Binds."""
+    """The parameters of ``count`` repeated Binds, by column."""
 
     columns: tuple[RepeatedColumn, ...]
     count: int
@@ -84,6 +87,7 @@ class Repeats:
 
 
 def _at_any_byte(buffer: bytes, dtype: str) -> np.ndarray:
+    """Return a view of the buffer in which element i is the ``dtype`` value that starts at byte i."""
     width = np.dtype(dtype).itemsize
     return np.ndarray((len(buffer) - width + 1,), dtype=dtype, buffer=buffer, strides=(1,))
 
@@ -91,13 +95,14 @@ def _at_any_byte(buffer: bytes, dtype: str) -> np.ndarray:
 def frames_between(
     buffer: bytes, position: int, *, head: bytes, after: bytes, rows_max: int
 ) -> tuple[np.ndarray, np.ndarray] | None:
-    """Starts and ends of the complete Binds from ``position`` on that have this ``head`` and are each followed by ``after``.
+    """Return the start and end offsets of consecutive complete Binds that have this ``head`` and are followed by
+    ``after``.
 
-    They are looked for by what follows them, and checked by their lengths: half of the time of going from one to the
-    next. None: there is none, or it cannot be told this way, since a value holds the same bytes as ``after``.
+    Splitting at ``after`` and checking the lengths takes half the time of walking frame by frame. Returns None if there
+    is no such Bind, or if the first one has a value that contains the bytes of ``after``.
     """
     pieces = buffer[position:].split(after, rows_max)
-    # The rest, which is not followed by it.
+    # Drop the remainder, which is not followed by ``after``.
     pieces.pop()
     count = len(pieces)
     if not count or not pieces[0].startswith(head, 5):
@@ -106,7 +111,7 @@ def frames_between(
     ends = position + np.cumsum(sizes + len(after)) - len(after)
     starts = ends - sizes
     is_good: np.ndarray = sizes >= 5 + len(head)
-    # Nothing else is read before it is known to be inside of the buffer.
+    # Read only at offsets that are known to be inside the buffer.
     safe = starts if is_good.all() else np.where(is_good, starts, starts[0])
     is_good &= _at_any_byte(buffer, ">i4")[safe + 1] == sizes - 1
     is_good &= np.frombuffer(buffer, np.uint8)[safe] == _BIND
@@ -125,7 +130,10 @@ def parameters_of(
     tail: bytes,
     parameter_count: int,
 ) -> Repeats:
-    """The parameters of frames that begin with ``skipped`` bytes and end with ``tail``, up to the first that is not so."""
+    """Locate the parameter values in Bind frames, after ``skipped`` bytes and before ``tail``.
+
+    Stops at the first frame that does not have this layout.
+    """
     assert len(starts)
     at: Any = np.asarray(starts, dtype=np.int64) + skipped
     end: Any = np.asarray(ends, dtype=np.int64)

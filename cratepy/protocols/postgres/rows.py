@@ -1,7 +1,7 @@
-"""Rows of SQL values → DataRow messages: the way of small results.
+"""Encodes rows of SQL values as DataRow messages. Small results take this path.
 
-In: the columns of a result and their formats. Out: a :class:`RowEncoder` whose encoders were chosen once, so that a row
-costs one call per value. Big results come as Arrow batches and go through ``batches``.
+A :class:`RowEncoder` chooses each column's encoder once, so a row costs one call per value. Large results are Arrow
+batches and go through ``batches``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _NULL: Final = b"\xff\xff\xff\xff"
 
 
 class RowEncoder:
-    """Encodes the rows of one result; ``formats`` as in Bind."""
+    """Encodes the rows of one result. ``formats`` are the result format codes of the Bind."""
 
     def __init__(
         self, columns: Sequence[OutputColumn], formats: Sequence[int] = (), styles: Styles | None = None
@@ -36,7 +36,7 @@ class RowEncoder:
         ]
 
     def encode(self, rows: Iterable[Sequence[Any]]) -> bytes:
-        """All rows as DataRow messages, in order."""
+        """Encode rows as consecutive DataRow messages."""
         encoders = self._encoders
         count = len(encoders)
         parts: list[bytes] = []

@@ -1,13 +1,14 @@
-"""The server's side of SCRAM-SHA-256, in which a client proves that it knows a password without telling it.
+"""Implements the server side of SCRAM-SHA-256, in which a client proves that it knows a password without sending it.
 
-In: the client's two messages and the verifier of its password. Out: the server's two. No I/O. ::
+The exchange has four messages, and this module does no I/O::
 
-    client  n,,n=,r=<nonce>
-    server  r=<nonce and more>,s=<salt>,i=<iterations>
-    client  c=<what stood before the first message>,r=<the same nonce>,p=<proof>
-    server  v=<signature>: the server knows the verifier, too
+  client  n,,n=,r=<nonce>
+  server  r=<extended nonce>,s=<salt>,i=<iterations>
+  client  c=<header of the first message>,r=<extended nonce>,p=<proof>
+  server  v=<signature>, which proves that the server knows the verifier
 
-Source: RFC 5802, RFC 7677; PostgreSQL docs, "SASL Authentication" (the user's name is that of the startup packet, not this one's).
+Sources: RFC 5802, RFC 7677; PostgreSQL docs, "SASL Authentication". The user name comes from the startup packet, not
+from these messages.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from typing import Final
 from cratepy.errors import Unauthorized
 from cratepy.model.passwords import Verifier
 
-#: Channel binding: not supported by the client (n), not by this server as far as the client knows (y), or wanted; then a name nobody needs.
+#: The client's first message. Its channel binding flag is n (client lacks support), y (client believes the server lacks
+#: it) or p (required). The user name after it is ignored.
 _FIRST: Final = re.compile(
     r"((?:[ny]|p=tls-server-end-point),(?:a=[^,]*)?,)(n=[^,]*,r=([\x21-\x2b\x2d-\x7e]+)(?:,[a-zA-Z]=[^,]*)*)"
 )
@@ -30,10 +32,11 @@ _FINAL: Final = re.compile(r"(c=([^,]+),r=([^,]+)(?:,[a-zA-Z]=[^,]*)*),p=([^,]+)
 
 
 class ScramServer:
-    """See the module. ``nonce`` is this server's part: chance that protects, of printable characters.
+    """The server's state for one SCRAM exchange.
 
-    ``binding`` is the hash of the certificate that the connection was encrypted with: who proves the password for another
-    one speaks through somebody in between. None: it is not encrypted.
+    ``nonce`` is the server's share of the nonce and must be unpredictable printable characters. ``binding`` is the hash
+    of the connection's TLS certificate, or None without TLS. A proof for another certificate reveals a man in the
+    middle.
     """
 
     def __init__(self, verifier: Verifier, nonce: str, binding: bytes | None = None) -> None:
@@ -43,7 +46,10 @@ class ScramServer:
         self._header = self._client_first = self._server_first = ""
 
     def first(self, message: str) -> str:
-        """The answer to the client's first message. Raises Unauthorized if it is none."""
+        """Process the client's first message and return the server's.
+
+        Raise Unauthorized if it is malformed or its channel binding is wrong.
+        """
         match = _FIRST.fullmatch(message)
         if match is None:
             raise Unauthorized("malformed SCRAM message, or one that wants another channel binding")
@@ -51,14 +57,19 @@ class ScramServer:
         if self._binding is None and self._header.startswith("p"):
             raise Unauthorized("channel binding needs TLS")
         if self._binding is not None and self._header.startswith("y"):
-            raise Unauthorized("the client was told that this server has no channel binding: somebody is in between")
+            raise Unauthorized(
+                "the client believes that this server has no channel binding: the connection may be intercepted"
+            )
         self._nonce = nonce + self._nonce
         salt = base64.b64encode(self._verifier.salt).decode()
         self._server_first = f"r={self._nonce},s={salt},i={self._verifier.iterations}"
         return self._server_first
 
     def final(self, message: str) -> str | None:
-        """The answer to the client's last message; None: it does not know the password. Raises Unauthorized."""
+        """Verify the client's proof and return the server's final message, or None if the password is wrong.
+
+        Raises Unauthorized if the message is malformed.
+        """
         match = _FINAL.fullmatch(message)
         bound = self._binding if self._binding is not None and self._header.startswith("p") else b""
         if match is None or match[3] != self._nonce or _decoded(match[2]) != self._header.encode() + bound:

@@ -1,4 +1,6 @@
-"""DateStyle and IntervalStyle: how dates, timestamps and intervals are written as text (PostgreSQL's manual, sections 8.5.2 and 8.5.5)."""
+"""Formats dates, timestamps and intervals according to DateStyle and IntervalStyle (PostgreSQL's manual, 8.5.2 and
+8.5.5).
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ DATE_ORDERS: Final = {
     **dict.fromkeys(("dmy", "euro", "european"), "DMY"),
     "ymd": "YMD",
 }
-#: From 1970-01-01 on.
+#: The weekdays starting from 1970-01-01.
 _WEEKDAYS: Final = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 _DAY_MS: Final = 86_400_000
@@ -27,7 +29,7 @@ class Styles(NamedTuple):
     interval: str = "postgres"
 
     def writer(self, data_type: DataType) -> Callable[[Any], str] | None:
-        """What makes the text of a value; None if it is the usual one."""
+        """Return the formatter for values of the type in these styles, or None if the default format applies."""
         if data_type.kind == "interval":
             return INTERVAL_STYLES[self.interval]
         is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == "date")
@@ -35,6 +37,7 @@ class Styles(NamedTuple):
 
 
 def _moment(styles: Styles, data_type: DataType, value_ms: int) -> str:
+    """Format a date or timestamp in the SQL, Postgres or German DateStyle."""
     date, time, *era = timestamp_text(value_ms).split()
     year, month, day = date.split("-")
     time = time.rstrip("0").rstrip(".")
@@ -50,7 +53,7 @@ def _moment(styles: Styles, data_type: DataType, value_ms: int) -> str:
 
 
 def _fields(interval: list[int]) -> tuple[float, ...]:
-    """Years, months, days, hours, minutes and seconds, each with its sign."""
+    """Split an interval into signed years, months, days, hours, minutes and seconds."""
     months, days, ms = interval
     years, minutes = int(months / 12), int(ms / 60_000)
     hours = int(minutes / 60)

@@ -1,7 +1,7 @@
-"""SQL values → PostgreSQL's text format.
+"""Encodes SQL values in PostgreSQL's text format.
 
-In: a SQL type; out: a function from one SQL value (never None) to bytes. Arrays are written as CrateDB does, every
-element quoted, but escaped as PostgreSQL reads them; nested arrays and objects are JSON, as their OIDs say.
+As in CrateDB, every array element is quoted, but with PostgreSQL's escaping. Nested arrays and objects are JSON, as
+their OIDs say.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ TextEncoder = Callable[[Any], bytes]
 
 
 def json_bytes(value: Any) -> bytes:
-    """An object, nested array or value of no known type as JSON; text, and what is JSON or WKT already, stays as it is."""
+    """Encode an object, nested array or untyped value as JSON.
+
+    A string, which may already be JSON or WKT, is sent as it is.
+    """
     return value.encode() if isinstance(value, str) else json_text(value).encode()
 
 
@@ -76,7 +79,7 @@ _ENCODERS: Final[dict[str, TextEncoder]] = {
 
 
 def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncoder:
-    """The encoder of values of a type."""
+    """Return the function that encodes a non-NULL value of the type in text format."""
     if data_type == INT2VECTOR:
         return _ENCODERS["oidvector"]
     if data_type.kind == "array":

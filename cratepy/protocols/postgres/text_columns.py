@@ -1,7 +1,7 @@
-"""Columns of parameters in the text format, read together where every value has the usual form.
+"""Decodes whole columns of text-format parameters when every value has a common form.
 
-In: the bytes of a column. Out: its SQL values, or None: then they are read one by one (``parameters``), which knows every form and says
-what is wrong. Both give the same. A timestamp takes 0.1 µs here and 5 µs there.
+A reader returns None for any other column, and ``parameters`` then decodes it value by value and reports errors. Both
+give the same values. A timestamp takes 0.1 µs here and 5 µs there.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from cratepy.model.types import DataType
 
 Reader = Callable[[Sequence[bytes | None]], list[Any] | None]
 
-#: Fewer values are read as quickly one by one.
+#: Fewer values are decoded just as fast one by one.
 _VALUES_MIN: Final = 32
 _INTEGERS: Final = {"byte": 2**7, "smallint": 2**15, "integer": 2**31, "bigint": 2**63}
 _DAY: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}"
@@ -25,7 +25,7 @@ _ZONE: Final = r"(?:Z|[+-][0-9]{2}(?::?[0-9]{2})?)$"
 
 
 def text_column_reader(data_type: DataType) -> Reader | None:
-    """The reader of a type; None if it has none."""
+    """Return the fast column decoder for a type, or None if it has none."""
     kind = data_type.kind
     if kind in _INTEGERS:
         bound = _INTEGERS[kind]

@@ -1,4 +1,4 @@
-"""Tokenizers, filters and the catalog of analyzers, as Lucene's behave."""
+"""Tokenizers, filters and built-in analyzers behave like Lucene's."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_standard_follows_unicodes_word_boundaries(text: str, tokens: list[str])
         ("char_group", {"tokenize_on_chars": "[whitespace, -]"}, "a-b c", ["a", "b", "c"]),
     ],
 )  # fmt: skip
-def test_tokenizers_split_as_lucenes(name: str, settings: dict[str, str], text: str, tokens: list[str]) -> None:
+def test_tokenizers_match_lucene(name: str, settings: dict[str, str], text: str, tokens: list[str]) -> None:
     assert TOKENIZERS[name](settings)(text) == tokens
 
 
@@ -80,7 +80,7 @@ def test_tokenizers_split_as_lucenes(name: str, settings: dict[str, str], text: 
         ("reverse", {}, ["ab"], [("ba", 0)]),
     ],
 )  # fmt: skip
-def test_token_filters_change_tokens_as_lucenes(
+def test_token_filters_match_lucene(
     name: str, settings: dict[str, str], words: list[str], expected: list[tuple[str, int]]
 ) -> None:
     made = token_filter(name, settings)
@@ -88,7 +88,7 @@ def test_token_filters_change_tokens_as_lucenes(
     assert made([Token(word, position) for position, word in enumerate(words)]) == expected
 
 
-def test_char_filters_change_the_text_before() -> None:
+def test_char_filters_transform_the_text() -> None:
     assert char_filter("html_strip", {})("<p>a<b>b</b> &amp; <script>x</script>c</p>").split() == ["ab", "&", "c"]
     assert char_filter("mapping", {"mappings": "[ph=>f, p=>b]"})("phop") == "fob"
     assert char_filter("pattern_replace", {"pattern": "[0-9]+", "replacement": "#"})("a12") == "a#"
@@ -129,7 +129,7 @@ def test_a_builtin_analyzer_takes_only_its_parameters() -> None:
         AnalyzerDefinition(name="x", char_filters=(("mapping", ()),)),
     ],
 )
-def test_parts_nobody_knows_are_refused_when_the_analyzer_is_made(definition: AnalyzerDefinition) -> None:
+def test_invalid_components_are_rejected_when_the_analyzer_is_created(definition: AnalyzerDefinition) -> None:
     with pytest.raises(CrateError) as caught:
         check_analyzer(definition)
     assert isinstance(caught.value, BadRequest | UnsupportedFeature)

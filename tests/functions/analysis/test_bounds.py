@@ -1,4 +1,4 @@
-"""No text and no pattern makes an analysis endless, or fills the memory."""
+"""No input or pattern makes analysis run indefinitely or exhaust memory."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ TEXT = "a" * 60 + "!"
 
 
 @pytest.mark.parametrize("name", ["pattern", "simple_pattern", "simple_pattern_split"])
-def test_a_pattern_that_does_not_end_is_an_error(name: str) -> None:
+def test_a_tokenizer_pattern_that_exceeds_the_time_limit_raises(name: str) -> None:
     split = TOKENIZERS[name]({"pattern": PATTERN})
     with pytest.raises(AnalysisTooCostly, match=r"'\(a\|aa\)\+\$' of an analyzer takes more than .* 61 characters"):
         split(TEXT)
     split("aaa")
 
 
-def test_so_is_one_of_a_filter() -> None:
+def test_a_filter_pattern_that_exceeds_the_time_limit_raises() -> None:
     settings = {"pattern": PATTERN, "replacement": "x"}
     change, apply = char_filter("pattern_replace", settings), token_filter("pattern_replace", settings)
     with pytest.raises(AnalysisTooCostly):
@@ -36,12 +36,12 @@ def test_so_is_one_of_a_filter() -> None:
     assert change("baa") == "bx"
 
 
-def test_the_words_of_a_text_have_one_limit_together() -> None:
+def test_all_matches_for_one_text_share_a_time_budget() -> None:
     expression = Expression(PATTERN)
     with bounded_analysis():
         with pytest.raises(AnalysisTooCostly):
             expression.matches(TEXT)
-        # Nothing is left for the next one, however short its own time would be.
+        # The budget is used up, so the next match fails however fast it would be.
         with pytest.raises(AnalysisTooCostly):
             expression.matches(TEXT)
     with bounded_analysis():
@@ -56,7 +56,7 @@ def test_the_words_of_a_text_have_one_limit_together() -> None:
         ("path_hierarchy", {"reverse": "true"}, "/a" * 100_000),
     ],
 )
-def test_tokenizers_make_a_bounded_number_of_characters(name: str, settings: dict[str, str], text: str) -> None:
+def test_tokenizer_output_is_limited_in_characters(name: str, settings: dict[str, str], text: str) -> None:
     with pytest.raises(AnalysisTooCostly, match="a text became more than"):
         TOKENIZERS[name](settings)(text)
 
@@ -69,7 +69,7 @@ def test_tokenizers_make_a_bounded_number_of_characters(name: str, settings: dic
         ("synonym", {"synonyms": ",".join(f"w{n}" for n in range(1_000))}),
     ],
 )
-def test_filters_make_a_bounded_number_of_words(
+def test_filter_output_is_limited_in_tokens(
     name: str, settings: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "ANALYSIS_TOKENS_MAX", 10_000)
@@ -79,7 +79,7 @@ def test_filters_make_a_bounded_number_of_words(
         apply([Token(f"w{n}", n) for n in range(9_000)])
 
 
-def test_replacements_do_not_double_a_text_for_ever() -> None:
+def test_repeated_replacements_cannot_grow_a_text_without_limit() -> None:
     change = char_filter("pattern_replace", {"pattern": ".+", "replacement": "$0$0$0$0"})
     text = "x"
     with pytest.raises(AnalysisTooCostly):
@@ -87,7 +87,7 @@ def test_replacements_do_not_double_a_text_for_ever() -> None:
             text = change(text)
 
 
-def test_a_replacement_names_groups_that_are_there() -> None:
+def test_a_replacement_may_refer_only_to_existing_groups() -> None:
     assert char_filter("pattern_replace", {"pattern": "(a)|(b)", "replacement": r"<$1\$2>"})("ab") == r"<a\><\b>"
     with pytest.raises(BadRequest, match="there is no group 2"):
         char_filter("pattern_replace", {"pattern": "(a)", "replacement": "$2"})
@@ -101,7 +101,7 @@ def test_html_takes_linear_time(text: str) -> None:
     assert len(char_filter("html_strip", {})(text)) <= len(text)
 
 
-def test_html_is_stripped_as_before() -> None:
+def test_html_strip_removes_comments_scripts_and_styles() -> None:
     strip = char_filter("html_strip", {})
     assert strip("a<!-- <p> -->b<SCRIPT type='x'>1 < 2</ScRiPt >c<style>d</style>e").split() == ["a", "b", "c", "e"]
     assert strip("a<p>b</p>c<!-- d <b>e</b>").split() == ["a", "b", "c<!--", "d", "e"]
@@ -113,7 +113,7 @@ def test_urls_and_addresses_take_linear_time(text: str) -> None:
     assert TOKENIZERS["uax_url_email"]({})(text)
 
 
-def test_what_is_built_in_is_never_costly() -> None:
+def test_no_builtin_analyzer_is_costly() -> None:
     assert [name for name, definition in BUILTIN_ANALYZERS.items() if may_be_costly(definition)] == []
 
 

@@ -1,4 +1,4 @@
-"""Options of MATCH: what is taken, what is refused and in which words."""
+"""Parsing of MATCH options and the error messages for invalid ones."""
 
 from __future__ import annotations
 
@@ -45,7 +45,9 @@ def test_auto_fuzziness_depends_on_the_length_of_the_word() -> None:
         ("cross_fields", (("fuzziness", "1"),), "Fuzziness not allowed for type [cross_fields]"),
     ],
 )
-def test_what_nobody_knows_is_refused(kind: str, options: tuple[tuple[str, str], ...], message: str) -> None:
+def test_invalid_types_options_and_values_are_rejected(
+    kind: str, options: tuple[tuple[str, str], ...], message: str
+) -> None:
     with pytest.raises(BadRequest) as caught:
         match_options(kind, options)
     assert caught.value.message == message
@@ -56,5 +58,5 @@ def test_what_nobody_knows_is_refused(kind: str, options: tuple[tuple[str, str],
     [("2", 3, 2), ("5", 3, 3), ("-1", 3, 2), ("-5", 3, 0), ("75%", 4, 3), ("75%", 3, 2), ("-25%", 5, 4), ("3<90%", 3, 3),
      ("3<90%", 10, 9), ("2<-25% 9<-3", 2, 2), ("2<-25% 9<-3", 4, 3), ("2<-25% 9<-3", 12, 9)],
 )  # fmt: skip
-def test_the_minimum_is_counted_as_elasticsearch_does(specification: str, clauses: int, count: int) -> None:
+def test_minimum_should_match_is_computed_as_in_elasticsearch(specification: str, clauses: int, count: int) -> None:
     assert minimum_count(specification, clauses) == count

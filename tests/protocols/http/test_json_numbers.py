@@ -1,4 +1,4 @@
-"""Numbers of a JSON body keep their digits; everything else is read as ever."""
+"""Long numbers in a JSON body keep their digits."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ def test_a_number_keeps_its_digits(text: str, value: Any) -> None:
     assert repr(found) == repr(value)
 
 
-def test_fractions_in_objects_are_those_of_json() -> None:
+def test_fractions_inside_objects_stay_doubles() -> None:
     assert loads(b'{"args": [{"a": [1.000000000000000001, 18446744073709551617]}]}') == {
         "args": [{"a": [1.0, 18446744073709551617]}]
     }
 
 
 @pytest.mark.parametrize("text", [b'{"args": [18446744073709551617}', b'{"args": [' + b"9" * 5000 + b"]}"])
-def test_what_is_no_json_is_refused_in_the_usual_words(text: bytes) -> None:
+def test_invalid_json_raises_orjsons_error(text: bytes) -> None:
     with pytest.raises(orjson.JSONDecodeError):
         loads(text)

@@ -1,4 +1,4 @@
-"""Requests cut anywhere, and the refusals."""
+"""Parsing of HTTP requests that are split anywhere, and rejection of invalid ones."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_requests_arrive_in_pieces_of_any_size(step: int) -> None:
     assert parser.refusal is None
 
 
-def test_what_came_before_a_refusal_is_answered() -> None:
+def test_requests_before_an_invalid_one_are_still_returned() -> None:
     parser = RequestParser()
     events = parser.feed(b"GET / HTTP/1.1\r\nHost: x\r\n\r\nGARBAGE\r\n\r\n")
     assert len(events) == 1
@@ -34,7 +34,7 @@ def test_what_came_before_a_refusal_is_answered() -> None:
 
 
 @pytest.mark.parametrize("step", [1, 1000])
-def test_limits_are_reached(step: int) -> None:
+def test_oversized_and_invalid_requests_get_the_right_status(step: int) -> None:
     for data, status in (
         (b"GET / HTTP/1.1\r\nHost: x\r\nHost: x\r\n\r\n", 400),
         (b"GET / HTTP/1.1\r\nHost: x\r\nAuthorization: a\r\nAUTHORIZATION: b\r\n\r\n", 400),
@@ -51,7 +51,7 @@ def test_limits_are_reached(step: int) -> None:
         assert parser.refusal.status == status
 
 
-def test_a_client_that_waits_is_told_to_continue() -> None:
+def test_expect_100_continue_produces_an_event() -> None:
     parser = RequestParser()
     assert parser.feed(b"POST / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n") == [
         ContinueWanted()
@@ -69,8 +69,8 @@ OFFER = b"Host: x\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP
     "framing",
     [b"Content-Length: 5\r\n\r\nhello", b"Transfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n"],
 )
-def test_the_body_behind_an_offer_to_upgrade_belongs_to_its_request(framing: bytes, step: int) -> None:
-    """Not taking the offer up means to answer the request as if it had made none (RFC 9110, 7.8)."""
+def test_an_upgrade_request_keeps_its_body(framing: bytes, step: int) -> None:
+    """A server that ignores Upgrade must answer as if the header were absent (RFC 9110, 7.8)."""
     parser = RequestParser()
     data = b"POST /_sql?types HTTP/1.1\r\n" + OFFER + framing + b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
     events = [e for start in range(0, len(data), step) for e in parser.feed(data[start : start + step])]
@@ -81,7 +81,7 @@ def test_the_body_behind_an_offer_to_upgrade_belongs_to_its_request(framing: byt
     ]
 
 
-def test_trailers_change_no_header_and_have_a_bound() -> None:
+def test_trailers_are_ignored_and_limited_in_size() -> None:
     head = b"POST / HTTP/1.1\r\nHost: x\r\nAuthorization: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n"
     parser = RequestParser()
     (request,) = parser.feed(head + b"Authorization: b\r\nHost: y\r\n\r\n")
@@ -105,7 +105,7 @@ def test_trailers_change_no_header_and_have_a_bound() -> None:
         (b"*", "*", ""),
     ],
 )
-def test_a_target_has_several_forms(target: bytes, path: str, query: str) -> None:
+def test_all_forms_of_request_target_are_parsed(target: bytes, path: str, query: str) -> None:
     method = b"OPTIONS" if target == b"*" else b"GET"
     (request,) = RequestParser().feed(method + b" " + target + b" HTTP/1.1\r\nHost: x\r\n\r\n")
     assert isinstance(request, Request)
@@ -130,7 +130,7 @@ def test_requests_that_http_forbids_are_refused(data: bytes, status: int) -> Non
     assert parser.refusal.status == status
 
 
-def test_an_old_client_that_expects_something_gets_no_interim_reply() -> None:
+def test_an_http_1_0_client_gets_no_100_continue() -> None:
     (request,) = RequestParser().feed(b"POST / HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\nx")
     assert isinstance(request, Request)
 

@@ -1,4 +1,4 @@
-"""Bodies of /_sql, the types that JSON values suggest, and what is made of values that suggest another."""
+"""Parsing of /_sql bodies, type inference for JSON values, and their coercion to parameter types."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from cratepy.protocols.http.statements import column_type, flag, parse_body, val
 from cratepy.server.http_arguments import BulkArguments, coerce, fitted
 
 
-def test_bodies() -> None:
+def test_args_and_bulk_args_are_parsed_and_validated() -> None:
     request = parse_body(b'{"stmt":"x","args":[1,"a",null]}')
     assert (request.text, request.arguments, request.bulk_rows) == ("x", (1, "a", None), None)
     assert parse_body(b'{"stmt":"x","bulk_args":[[1]]}').bulk_rows == [[1]]
@@ -45,7 +45,7 @@ def test_bodies() -> None:
         (b'{"stmt":"select \xff"}', "UTF-8"),
     ],
 )
-def test_a_body_that_is_not_json_is_told_why(body: bytes, reason: str) -> None:
+def test_the_error_for_unreadable_json_gives_the_reason(body: bytes, reason: str) -> None:
     with pytest.raises(SQLParseError, match=f"Expecting payload with `stmt` string.* arrays .*{reason}"):
         parse_body(body)
 
@@ -58,7 +58,7 @@ def test_a_body_that_is_not_json_is_told_why(body: bytes, reason: str) -> None:
         ([[1], [2**40]], array_of(array_of(BIGINT))),
     ],
 )  # fmt: skip
-def test_values_suggest_types(value: Any, data_type: DataType | None) -> None:
+def test_types_are_inferred_from_json_values(value: Any, data_type: DataType | None) -> None:
     assert value_type(value) == data_type
 
 
@@ -80,7 +80,7 @@ def test_numbers_beyond_64_bits_are_numerics() -> None:
     assert column_type([1, "x"]) is None
 
 
-def test_flags_count_as_crate_counts_them() -> None:
+def test_query_flags_are_read_as_in_cratedb() -> None:
     assert [flag(q, "types") for q in ("types", "types=", "types=true", "types=1", "types=TRUE", "foo", "types&x")] == [
         True, True, True, False, False, False, True,
     ]  # fmt: skip
@@ -95,11 +95,11 @@ def test_flags_count_as_crate_counts_them() -> None:
         ("true", BOOLEAN, True),
     ],
 )  # fmt: skip
-def test_values_are_made_to_fit(value: Any, data_type: DataType, expected: Any) -> None:
+def test_values_are_coerced_to_the_parameter_type(value: Any, data_type: DataType, expected: Any) -> None:
     assert coerce(value, data_type) == expected
 
 
-def test_what_does_not_fit_is_told() -> None:
+def test_mismatched_arguments_raise_descriptive_errors() -> None:
     with pytest.raises(SQLParseError, match="Cannot cast value `x` to type `integer`"):
         BulkArguments([[1], ["x"], [3]]).values((INTEGER,))
     with pytest.raises(SQLParseError, match="mixed number of arguments"):

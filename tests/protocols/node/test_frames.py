@@ -1,4 +1,4 @@
-"""Frames survive any cut of the stream, and anything that is no frame is refused before memory is spent on it."""
+"""Frames decode however the stream is split, and invalid data is rejected before memory is allocated for it."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_any_cut_gives_the_same_frames() -> None:
         assert found == FRAMES, seed
 
 
-def test_a_truncated_stream_gives_the_whole_frames_and_says_that_half_of_one_is_missing() -> None:
+def test_a_truncated_stream_yields_complete_frames_and_reports_the_partial_one() -> None:
     decoder = _decoder()
     assert decoder.feed(BYTES[:-1]) == FRAMES[:-1]
     assert not decoder.is_between_frames

@@ -1,4 +1,4 @@
-"""The transport's own messages: who is refused and why, and what happens to bytes that are none."""
+"""The transport's own messages: reasons for rejecting a peer, and errors for malformed bodies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def _refusal(hello: Hello) -> str | None:
     return refusal(hello, cluster_name="c", node_id="me")
 
 
-def test_a_peer_of_the_same_cluster_is_welcome() -> None:
+def test_a_peer_of_the_same_cluster_is_accepted() -> None:
     assert _refusal(Hello(cluster_name="c", node_id="you", ephemeral_id="e")) is None
     assert _refusal(Hello(cluster_name="c", node_id="you", ephemeral_id="e", target_id="me")) is None
 
@@ -29,7 +29,7 @@ def test_a_peer_of_the_same_cluster_is_welcome() -> None:
         ),
     ],
 )
-def test_a_stranger_is_told_why_it_is_refused(hello: Hello, words: str) -> None:
+def test_a_rejected_peer_gets_the_reason(hello: Hello, words: str) -> None:
     reason = _refusal(hello)
     assert reason is not None
     assert words in reason
@@ -41,7 +41,7 @@ def test_a_request_carries_action_deadline_and_payload() -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"\0\0\0\0", b"\0\0\0\0\5abc", b"\0\0\0\0\2\xff\xfe"])
-def test_half_a_request_is_an_error(body: bytes) -> None:
+def test_a_truncated_or_malformed_request_is_an_error(body: bytes) -> None:
     with pytest.raises(FrameError):
         decode_request(body)
 

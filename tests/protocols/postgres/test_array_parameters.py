@@ -1,4 +1,4 @@
-"""Arrays that are read together give what they give item by item, errors included."""
+"""The fast paths for array parameters give the same values and errors as decoding item by item."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def outcomes(kind, inputs, *, is_binary):
 
 
 @pytest.mark.parametrize("kind", [*WIDTHS, "text"])
-def test_texts(kind, monkeypatch):
+def test_the_text_fast_path_matches_the_general_path(kind, monkeypatch):
     chance, inputs = random.Random(1), []
     for _ in range(500):
         items = chance.choices(chance.sample(ITEMS, chance.choice((1, 2))), k=chance.choice((1, 3, 40)))
@@ -53,7 +53,7 @@ def test_texts(kind, monkeypatch):
 
 
 @pytest.mark.parametrize("kind", WIDTHS)
-def test_binary(kind, monkeypatch):
+def test_the_binary_fast_path_matches_the_general_path(kind, monkeypatch):
     chance, width, inputs = random.Random(1), WIDTHS[kind], []
     for _ in range(300):
         data = struct.pack(">iiIii", 1, 0, type_oid(DataType(kind)), 3, 1)

@@ -1,4 +1,4 @@
-"""Columns encode to exactly the bytes that rows encode to."""
+"""Encoding a batch by column gives exactly the same bytes as encoding it by row."""
 
 from __future__ import annotations
 
@@ -83,14 +83,14 @@ def test_a_batch_encodes_as_its_rows(code: int) -> None:
     assert bytes(encode_batch(encoder, batch.slice(0, 0))) == b""
 
 
-def test_fixed_width_columns_without_nulls_are_packed_alike() -> None:
+def test_packed_fixed_width_columns_match_row_encoding() -> None:
     columns = tuple(OutputColumn(i, "x", t) for i, t in enumerate((INTEGER, DOUBLE, BOOLEAN, TIMESTAMPTZ, DATE)))
     rows = [(1, 1.5, True, 1577836800123, 86400000), (-1, 2e300, False, -1, -86400000)]
     encoder = RowEncoder(columns, (1,))
     assert encode_batch(encoder, batch_of(columns, [list(c) for c in zip(*rows, strict=True)])) == encoder.encode(rows)
 
 
-def test_rows_without_columns_are_rows_still() -> None:
+def test_a_batch_without_columns_is_encoded() -> None:
     batch = pa.record_batch([pa.array([1, 2])], names=["c0"]).select([])
     encoder = RowEncoder(())
     assert encode_batch(encoder, batch) == b"" or encode_batch(encoder, batch) == encoder.encode([(), ()])

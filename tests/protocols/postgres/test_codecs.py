@@ -1,4 +1,4 @@
-"""What one side encodes the other decodes; what the real server printed (pgwire.jsonl) is what this prints."""
+"""Values round-trip through the codecs, and their encoding matches what CrateDB sent (pgwire.jsonl)."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ VALUES: list[tuple[DataType, st.SearchStrategy[Any]]] = [
 
 @pytest.mark.parametrize(("data_type", "strategy"), VALUES, ids=lambda v: getattr(v, "name", ""))
 @pytest.mark.parametrize("is_binary", [False, True])
-def test_what_is_encoded_is_decoded(data_type: DataType, strategy: st.SearchStrategy[Any], is_binary: bool) -> None:
+def test_values_round_trip(data_type: DataType, strategy: st.SearchStrategy[Any], is_binary: bool) -> None:
     encode = binary_encoder(data_type) if is_binary else text_encoder(data_type)
     decode = parameter_decoder(data_type, type_oid(data_type), is_binary=is_binary)
 
@@ -146,7 +146,7 @@ def test_what_is_encoded_is_decoded(data_type: DataType, strategy: st.SearchStra
 
 @given(st.floats())
 @settings(max_examples=200, deadline=None)
-def test_double_text_names_exactly_that_double(value: float) -> None:
+def test_double_text_parses_back_to_the_same_double(value: float) -> None:
     text = double_text(value)
     parsed = float(text)
     assert parsed == value or (math.isnan(parsed) and math.isnan(value))
@@ -206,8 +206,8 @@ def test_nested_arrays_take_as_many_dimensions_as_their_type_has() -> None:
             decode(data)
 
 
-def test_addresses_come_as_inet_too() -> None:
-    """What psycopg sends for an ``ipaddress`` object: the OID and the binary format of inet."""
+def test_ip_parameters_accept_binary_inet() -> None:
+    """This is what psycopg sends for an ``ipaddress`` object: the OID and the binary format of inet."""
     decode = parameter_decoder(IP, 869, is_binary=True)
     assert decode(b"\x02\x20\x00\x04\x0a\x00\x00\x01") == "10.0.0.1"
     assert decode(b"\x03\x80\x00\x10" + b"\0" * 15 + b"\x01") == "::1"
@@ -216,7 +216,7 @@ def test_addresses_come_as_inet_too() -> None:
             decode(data)
 
 
-def test_addresses_are_checked_and_brought_to_their_normal_form() -> None:
+def test_ip_parameters_are_validated_and_normalized() -> None:
     for is_binary in (False, True):
         decode = parameter_decoder(IP, 0, is_binary=is_binary)
         assert decode(b"::ffff:192.168.0.1") == "192.168.0.1"
@@ -261,7 +261,7 @@ def test_addresses_are_checked_and_brought_to_their_normal_form() -> None:
         (1560, struct.pack(">i", 99), True),
     ],
 )
-def test_bad_parameters_are_errors_of_the_client(oid: int, data: bytes, is_binary: bool) -> None:
+def test_invalid_parameters_raise_client_errors(oid: int, data: bytes, is_binary: bool) -> None:
     data_type = parameter_type(oid)
     assert data_type is not None
     with pytest.raises(CrateError) as caught:
@@ -269,7 +269,7 @@ def test_bad_parameters_are_errors_of_the_client(oid: int, data: bytes, is_binar
     assert caught.value.sqlstate in ("22P02", "08P01", "0A000")
 
 
-def test_an_unknown_oid_is_refused_in_crates_words_and_unspecified_ones_are_inferred() -> None:
+def test_an_unknown_oid_is_rejected_and_an_unspecified_one_is_inferred() -> None:
     with pytest.raises(TypeUnknown, match="Can't map PGType with oid=99999 to Crate type"):
         parameter_type(99999)
     assert [parameter_type(oid) for oid in (0, 705, 2276)] == [None, None, None]
@@ -299,7 +299,7 @@ def test_columns_decode_as_their_values_do() -> None:
         (TIMESTAMPTZ, "q", [0, -1, -1001, 999_999_999_999_999]),
     ],
 )
-def test_a_column_where_it_lies_decodes_as_value_by_value(data_type: DataType, code: str, values: list[Any]) -> None:
+def test_a_repeated_column_decodes_like_its_single_values(data_type: DataType, code: str, values: list[Any]) -> None:
     items = [struct.pack(f">{code}", value) for value in values]
     buffer = b"abc" + b"".join(items)
     sizes = np.array([len(item) for item in items])
@@ -312,14 +312,14 @@ def test_a_column_where_it_lies_decodes_as_value_by_value(data_type: DataType, c
     assert decode(with_null) == [None, *(one(item) for item in items[1:])]
 
 
-def test_an_infinite_time_in_a_column_is_refused_as_alone() -> None:
+def test_an_infinite_timestamp_in_a_column_is_rejected() -> None:
     column = RepeatedColumn(struct.pack(">qq", 5, 2**63 - 1), np.array([0, 8]), np.array([8, 8]))
     with pytest.raises(ConversionError):
         column_decoder(TIMESTAMPTZ, 0, is_binary=True)(column)
 
 
 def repeated(items: list[bytes | None]) -> RepeatedColumn:
-    """The values as they lie in received bytes, with something between them."""
+    """Return a column whose values are scattered in a buffer, as in received bytes."""
     buffer, starts = b"", []
     for item in items:
         buffer += b"\xff\xff"
@@ -340,14 +340,14 @@ def repeated(items: list[bytes | None]) -> RepeatedColumn:
         [str(number) for number in range(300)],
     ],
 )
-def test_columns_of_texts_are_the_texts_one_by_one(texts: list[str | None], is_binary: bool) -> None:
+def test_text_columns_decode_like_their_single_values(texts: list[str | None], is_binary: bool) -> None:
     decode = column_decoder(TEXT, 25, is_binary=is_binary)
     column = decode(repeated([None if text is None else text.encode() for text in texts]))
     assert list(values_of_column(column)) == texts
 
 
 @pytest.mark.parametrize("bad", [b"\xff", b"\xc3", b"\xa9"])
-def test_a_text_that_is_no_utf_8_is_refused_among_many_too(bad: bytes) -> None:
-    # Two halves of a character beside each other are no character either.
+def test_invalid_utf_8_in_a_text_column_is_rejected(bad: bytes) -> None:
+    # Two halves of a character in adjacent values must not pass as one character.
     with pytest.raises(CrateError):
         column_decoder(TEXT, 25, is_binary=True)(repeated([b"a", bad, b"\xa9", b"c"]))

@@ -62,7 +62,7 @@ _ROWS = st.lists(st.tuples(_TEXTS, st.one_of(st.none(), st.integers(-(2**63), 2*
 
 @pytest.mark.parametrize("name", FORMATS)
 @given(rows=_ROWS, step=st.integers(1, 40))
-def test_what_is_sent_is_read_back(name: str, rows: list[tuple[Any, ...]], step: int) -> None:
+def test_copy_output_round_trips_through_copy_input(name: str, rows: list[tuple[Any, ...]], step: int) -> None:
     copy_format = FORMATS[name]
     output = copy_output(copy_format, COLUMNS)
     by_row = output.rows(rows) + output.end()
@@ -87,14 +87,14 @@ def test_text_has_escapes_and_an_end_mark() -> None:
     assert _read(text, b"a\\\nb\t1\tc") == [[b"a\nb", b"1", b"c"]], "an escaped line end, and none at the end"
 
 
-def test_csv_tells_an_empty_text_from_null() -> None:
+def test_csv_distinguishes_an_empty_string_from_null() -> None:
     assert _read(FORMATS["csv"], b'"",1,\n"a ""b""\nc",2,d"e"f\n') == [[b"", b"1", None], [b'a "b"\nc', b"2", b"def"]]
     forced = CopyFormat(**CSV, force_null=("a",), force_not_null=("c",))
     assert _read(forced, b'"",1,\n') == [[None, b"1", b""]]
     assert _read(forced, b",1,\n") == [[None, b"1", b""]]
 
 
-def test_a_header_is_left_out_and_may_have_to_match() -> None:
+def test_a_header_is_skipped_and_optionally_checked() -> None:
     assert _read(CopyFormat(**CSV, has_header=True), b"x,y,z\na,1,b\n") == [[b"a", b"1", b"b"]]
     checked = CopyFormat(**CSV, has_header=True, checks_header=True)
     assert _read(checked, b"a,b,c\na,1,b\n") == [[b"a", b"1", b"b"]]
@@ -111,7 +111,7 @@ def test_a_header_is_left_out_and_may_have_to_match() -> None:
         ("binary", b"PGCOPY\n\xff\r\n\0" + bytes(8) + b"\0\1\xff\xff\xff\xf0", "unexpected length"),
     ],
 )
-def test_what_is_not_in_the_format_is_refused(name: str, data: bytes, message: str) -> None:
+def test_malformed_copy_data_is_rejected(name: str, data: bytes, message: str) -> None:
     with pytest.raises(BadCopyData, match=message):
         _read(FORMATS[name], data)
 
@@ -140,12 +140,12 @@ _STAMPS = st.one_of(
     ],
 )
 @given(data=st.data())
-def test_a_column_of_texts_is_read_as_its_values_one_by_one(kind: Any, values: Any, data: Any) -> None:
-    """The usual forms are read together; whatever else is there, or wrong, comes out the same."""
+def test_a_text_format_column_decodes_like_its_single_values(kind: Any, values: Any, data: Any) -> None:
+    """Common forms take the vectorized path. Other forms and errors must give the same outcome."""
     texts, zone = data.draw(values)
     column = [None if text is None else (text + zone).encode() for text in texts]
     if kind is TIMESTAMPTZ:
-        column += [b"2024-05-06 07:08:09.123" + zone.encode()] * 32  # enough to be worth a kernel
+        column += [b"2024-05-06 07:08:09.123" + zone.encode()] * 32  # enough values for the vectorized path
     one = parameter_decoder(kind, 0, is_binary=False)
 
     def outcome(read: Any) -> str:

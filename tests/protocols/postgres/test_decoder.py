@@ -1,4 +1,4 @@
-"""Messages cut anywhere, too long, too short, out of order."""
+"""Decoding of client messages that are split anywhere, too long, too short or malformed."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_a_cancel_request_names_pid_and_secret() -> None:
     assert decoder.next_startup() == CancelRequest(7, -9)
 
 
-def test_newer_minor_versions_and_options_are_told_apart() -> None:
+def test_a_startup_message_reports_its_minor_version_and_unknown_options() -> None:
     decoder = FrontendDecoder()
     body = struct.pack(">i", 196610) + b"user\0crate\0_pq_.foo\x001\0\0"
     decoder.feed(struct.pack(">i", len(body) + 4) + body)
@@ -164,7 +164,7 @@ def test_a_malformed_message_is_a_protocol_violation(data: bytes) -> None:
     assert caught.value.sqlstate == "08P01"
 
 
-def test_the_limit_on_messages_counts_before_they_arrive() -> None:
+def test_the_size_limit_applies_before_the_body_arrives() -> None:
     decoder = FrontendDecoder(message_bytes_max=100)
     decoder.feed(b"Q" + struct.pack(">i", 101))
     with pytest.raises(ProtocolViolation):
@@ -213,7 +213,7 @@ def test_repeats_stop_at_the_limit_and_at_an_incomplete_pair() -> None:
 
 
 @pytest.mark.parametrize("odd_at", [0, 1, 4])
-def test_a_value_that_looks_like_what_stands_between_repeats_is_a_value(odd_at: int) -> None:
+def test_a_value_containing_execute_frames_is_not_mistaken_for_them(odd_at: int) -> None:
     values = [EXECUTE + bind([b"1"]) + EXECUTE if number == odd_at else b"%d" % number for number in range(8)]
     decoder = FrontendDecoder()
     decoder.feed(b"".join(bind([value]) + EXECUTE for value in (b"first", *values)))
@@ -229,7 +229,7 @@ def test_a_value_that_looks_like_what_stands_between_repeats_is_a_value(odd_at: 
     assert decoder.buffered_bytes == 0
 
 
-def test_a_repeat_with_a_lying_length_is_left_for_the_careful_decoder() -> None:
+def test_a_repeated_bind_with_a_wrong_length_is_left_to_the_general_decoder() -> None:
     decoder = FrontendDecoder()
     good = bind([b"1"]) + EXECUTE
     bad = bytearray(bind([b"1"]))
@@ -244,7 +244,7 @@ def test_a_repeat_with_a_lying_length_is_left_for_the_careful_decoder() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_whatever_bytes_are_damaged_repeats_are_what_single_messages_are_or_left(seed: int) -> None:
+def test_the_repeated_bind_fast_path_agrees_with_the_general_decoder_on_corrupted_data(seed: int) -> None:
     chance = random.Random(seed)
     pairs = [
         bind([chance.choice([None, b"", chance.randbytes(chance.randrange(9))]) for _ in range(3)]) + EXECUTE

@@ -1,4 +1,4 @@
-"""Wire goldens of backend messages."""
+"""Server messages are encoded to the exact expected bytes."""
 
 from __future__ import annotations
 
