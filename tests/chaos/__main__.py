@@ -1,10 +1,10 @@
-"""``python -m tests.chaos --rounds 100 --seed 1``: five real nodes in network namespaces go through rounds of faults while clients work.
+"""``python -m tests.chaos --rounds 100 --seed 1`` puts five real nodes in network namespaces through rounds of faults
+under client load.
 
-Columns are added, tables are resized, saved and restored all the while (:mod:`tests.chaos.operations`).
-
-Every answer is recorded. Rows are judged two epochs after they were used and again at the end, then all copies are compared. A failure prints
-the seed and the plan of faults and keeps the history and the logs. Needs root, iproute2 and iptables (Debian: apt-get install -y iproute2
-iptables).
+Meanwhile, columns are added and tables are resized, snapshotted and restored (:mod:`tests.chaos.operations`). Every
+reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard copies are
+compared. A failure prints the seed and the fault plan, and keeps the history and the logs. Requires root, iproute2 and
+iptables (Debian: apt-get install -y iproute2 iptables).
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from tests.netns.network import Network, stop_on_signals, unavailable
 NODES: Final = 5
 SHARDS: Final = 4
 ROUNDS_PER_EPOCH: Final = 4
-#: Large enough for all rows of a hundred rounds, small enough to be filled in a moment.
+#: Large enough for the rows of a hundred rounds, and small enough to fill quickly.
 DISK_MB: Final = 256
-#: Between two rounds so many calls succeed.
+#: This many calls must succeed between two rounds.
 CALLS_BETWEEN: Final = 100
-#: The mean pause between two new columns; other operations are rarer.
+#: The mean pause between two added columns. Other operations are rarer.
 OPERATION_PAUSE_S: Final = 2.0
 
 
 def main() -> int:
-    """Returns the exit status."""
+    """Run the chaos test and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=(__doc__ or "").split("\n\n")[0])
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--seed", type=int, default=int(time.time()) % 100_000, help="chance by default")
@@ -56,7 +56,7 @@ def main() -> int:
     run = Run(directory, plan, options.seed)
     try:
         run.run()
-    except Exception:  # a fault that is not survived is the result
+    except Exception:  # a fault that the cluster does not survive is a test result
         traceback.print_exc()
         run.failures.append("see above")
     finally:
@@ -80,7 +80,7 @@ def _told(one: Round) -> str:
 
 
 class Run:
-    """The rounds, and what was found."""
+    """One chaos run: executes the rounds and collects the findings."""
 
     def __init__(self, directory: Path, plan: list[Round], seed: int) -> None:
         self.failures: list[str] = []
@@ -97,7 +97,7 @@ class Run:
         self._recoveries: list[float] = []
 
     def run(self) -> None:
-        """Raises AssertionError as soon as something is not as promised."""
+        """Run all rounds. Raise AssertionError as soon as a guarantee is violated."""
         with self._network as network:
             network.start_all()
             self._clients.create_tables(shards=SHARDS, epochs=len(self._plan) // ROUNDS_PER_EPOCH + 1)
@@ -130,7 +130,7 @@ class Run:
         if self.rounds_done % ROUNDS_PER_EPOCH == 0:
             self._clients.epoch += 1
             if self._clients.epoch >= 2:
-                # Nobody uses these any more, not even a client that has just been thawed.
+                # No client uses these rows any more, not even one whose node has just been resumed.
                 self._found(self._history.wrong_rows(self._clients.rows_of(self._clients.epoch - 2)))
 
     def _found(self, findings: list[Finding]) -> None:
@@ -140,13 +140,13 @@ class Run:
             raise AssertionError(f"{len(findings)} findings, the first: {findings[:3]}")
 
     def _check_end(self) -> None:
-        """All rows are read once more, and all copies are compared."""
+        """Read all rows once more, and compare all shard copies."""
         self._found(self._history.judged_at_the_end(first_ready(self._network), REPLICAS))
         self.failures += self._operations.failures
         self.failures += differing_copies(self._network, REPLICAS)
 
     def report(self) -> None:
-        """The figures."""
+        """Print the run's statistics and failures."""
         kinds = Counter(fault.kind for one in self._plan[: self.rounds_done] for fault in one.faults)
         told = Counter(finding.kind for finding in self._findings)
         outcomes = self._history.outcomes

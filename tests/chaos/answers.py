@@ -1,8 +1,9 @@
-"""A statement asked over HTTP or PostgreSQL's protocol, and what may be believed of its outcome.
+"""Runs statements over HTTP or the PostgreSQL protocol, and classifies their outcomes.
 
-Three outcomes: rows and a count; :class:`Refused`, the statement was surely not done; :class:`Unknown`, it may have been done, or still
-be. The product promises that an error other than SQLSTATE 40003 (by HTTP: a NodeDisconnectedException or a time-out of the master) means
-that nothing was done, so everything else is taken at its word.
+There are three outcomes: rows and a count; :class:`Refused` if the statement certainly had no effect; and
+:class:`Unknown` if it may have taken effect or still may. The product guarantees that an error other than SQLSTATE
+40003 (over HTTP: a NodeDisconnectedException or a master timeout) means that nothing was done, so every other error
+counts as a refusal.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ import psycopg
 
 from demo.processes import Node
 
-#: A client waits longer than any fault lasts; an answer that takes longer is a fault of its own.
+#: Longer than any fault lasts. A reply that takes longer is a failure in itself.
 ANSWER_TIMEOUT_S: Final = 60.0
 _CONNECT_TIMEOUT_S: Final = 5
 _UNKNOWN_OVER_HTTP: Final = ("NodeDisconnectedException", "ProcessClusterEventTimeoutException")
 
 
 class Refused(Exception):
-    """The statement was not done."""
+    """The statement had no effect."""
 
 
 class NotConnected(Refused):
@@ -31,7 +32,7 @@ class NotConnected(Refused):
 
 
 class Unknown(Exception):
-    """The statement may have been done."""
+    """The statement may or may not have taken effect."""
 
 
 class Answer(NamedTuple):
@@ -40,7 +41,7 @@ class Answer(NamedTuple):
 
 
 class HttpClient:
-    """Statements for one node over one connection."""
+    """Sends statements to one node over one HTTP connection."""
 
     def __init__(self, node: Node) -> None:
         self.node_name = node.name
@@ -77,7 +78,7 @@ class HttpClient:
 
 
 class PostgresClient:
-    """Statements for one node over one connection."""
+    """Sends statements to one node over one PostgreSQL connection."""
 
     def __init__(self, node: Node) -> None:
         self.node_name = node.name
@@ -93,7 +94,7 @@ class PostgresClient:
                     user="crate",
                     autocommit=True,
                     connect_timeout=_CONNECT_TIMEOUT_S,
-                    # A machine that is gone sends no reset.
+                    # A host that has vanished sends no TCP reset.
                     tcp_user_timeout=int(ANSWER_TIMEOUT_S * 1000),
                 )
             except psycopg.Error as error:

@@ -1,7 +1,8 @@
-"""Clients that read, write, compare and set, count, insert, delete and search through all nodes, and record every answer.
+"""Clients that read, write, compare-and-set, increment, insert, delete and scan through all nodes, and record every
+reply.
 
-Rows live for some rounds only, so that their histories stay short enough to be judged while the next ones are made: ``Clients.epoch`` says
-which rows are used now.
+Each row is used for only a few rounds, so that its history stays short enough to be checked while the next rows are in
+use. ``Clients.epoch`` selects the current rows.
 """
 
 from __future__ import annotations
@@ -20,17 +21,17 @@ from tests.chaos.history import History, Row
 from tests.chaos.linearizability import NEVER, Add, Call, CompareAndSet, Delete, Operation, Read, Write
 
 CLIENTS: Final = 8
-#: Keys of an epoch. The last registers are never deleted: a row that is inserted again begins at ``_version`` 1, so who compares only
-#: versions may take it for the one that was deleted.
+#: The keys of an epoch. The last registers are never deleted: a reinserted row restarts at ``_version`` 1, so a client
+#: that compares only versions could mistake it for the deleted one.
 REGISTERS: Final = range(8)
 _LASTING: Final = range(4, 8)
 COUNTERS: Final = range(8, 11)
 _KEYS_PER_EPOCH: Final = 100
-#: Members are numbered from here.
+#: The first key of the insert-only rows ("members").
 FIRST_MEMBER: Final = 1_000_000_000
-#: Between two calls of a client: the nodes need the processor, too.
+#: The pause between two calls of a client, which leaves CPU time for the nodes.
 _PAUSE_S: Final = 0.01
-#: A dead node answers at once that it is dead.
+#: A dead node refuses connections immediately, so pause longer.
 _PAUSE_AFTER_REFUSAL_S: Final = 0.05
 _PROGRESS_TIMEOUT_S: Final = 120.0
 
@@ -43,22 +44,26 @@ def counters_of(epoch: int) -> list[int]:
 
 
 class Clients:
-    """``tables`` are those of :meth:`create_tables`, with their numbers of replicas. A context manager that ends the clients; raises AssertionError if one does not get an answer."""
+    """A context manager that runs the client threads. On exit it raises AssertionError if a client is still waiting for
+    a reply.
+
+    ``tables`` maps the tables for :meth:`create_tables` to their numbers of replicas.
+    """
 
     def __init__(self, nodes: Sequence[Node], tables: Mapping[str, int], history: History, *, seed: int) -> None:
         self.epoch = 0
         self.history = history
-        #: The longest time in which a client got no answer.
+        #: The longest time that a client went without a successful call.
         self.longest_pause_s = 0.0
-        #: Answers that no client should ever get.
+        #: Errors that no client should ever get.
         self.unexpected: list[str] = []
-        #: Why calls failed.
+        #: The number of failed calls, by kind of error.
         self.errors: Counter[str] = Counter()
-        #: The first of each, in full.
+        #: The first full message of each kind of error.
         self.first_errors: dict[str, str] = {}
         self.successes = 0
         self.compares_seq_nos = True
-        #: Tables that may be resized. That gives a row another ``_seq_no`` although nobody has written it.
+        #: Tables that may be resized. A resize changes a row's ``_seq_no`` without a write.
         self.resized: set[str] = set()
         self._failures: list[Exception] = []
         self._nodes, self._replicas, self.tables = nodes, tables, [*tables]
@@ -88,7 +93,7 @@ class Clients:
             raise ExceptionGroup("clients failed", self._failures)
 
     def create_tables(self, *, shards: int, epochs: int) -> None:
-        """With all counters, so that an UPDATE always finds them."""
+        """Create the tables and insert all counters, so that an UPDATE always finds them."""
         keys = [key for epoch in range(epochs) for key in counters_of(epoch)]
         for table, replicas in self._replicas.items():
             self._nodes[0].sql(
@@ -99,7 +104,7 @@ class Clients:
             self.history.initial.update({(table, key): 0 for key in keys})
 
     def wait_for_calls(self, count: int) -> None:
-        """Until so many more have succeeded. Raises AssertionError."""
+        """Wait until ``count`` more calls have succeeded. Raise AssertionError on timeout."""
         before = self.successes
         for _ in polls(_PROGRESS_TIMEOUT_S):
             if self.successes >= before + count:
@@ -134,7 +139,7 @@ class Clients:
                         self.longest_pause_s = max(self.longest_pause_s, now - answered)
                     answered = now
                     self._is_over.wait(_PAUSE_S)
-        except Exception as error:  # raised where the clients are stopped
+        except Exception as error:  # re-raised when the clients are stopped
             self._failures.append(error)
         finally:
             for connection in connections:
@@ -160,7 +165,7 @@ class Clients:
 
 
 class _Client:
-    """Each method is one statement (compare_and_set: two) and what it adds to the history."""
+    """Each method runs one statement (compare_and_set runs two) and records it in the history."""
 
     def __init__(
         self,
@@ -176,7 +181,10 @@ class _Client:
     def _ask(
         self, statement: str, parameters: Sequence[object], row: Row | None = None, change: Operation | None = None
     ) -> tuple[Answer, float, float]:
-        """The answer, when it was asked for, and when it came. A ``change`` of a row that fails is recorded."""
+        """Run a statement and return its reply, start time and end time.
+
+        If it fails, record the attempted ``change`` of the row.
+        """
         begun = time.monotonic()
         try:
             try:
@@ -198,7 +206,7 @@ class _Client:
         return answer, begun, time.monotonic()
 
     def read(self, row: Row) -> Sequence[int] | None:
-        """The value and the versions of the row."""
+        """Read and return the row's value and versions, or None if it does not exist."""
         statement = f"SELECT v, _seq_no, _primary_term, _version FROM {row[0]} WHERE id = ?"
         answer, begun, ended = self._ask(statement, [row[1]])
         found = answer.rows[0] if answer.rows else None
@@ -213,7 +221,10 @@ class _Client:
         self._history.add(row, Call(begun, ended, Write(value)))
 
     def compare_and_set(self, row: Row, *versions: str) -> None:
-        """Read the row, and write it if it still has the same versions: of two clients who do so at once only one may succeed."""
+        """Read the row, and update it if its versions are unchanged.
+
+        Of two concurrent clients, at most one may succeed.
+        """
         found = self.read(row)
         if found is None:
             return
@@ -244,20 +255,20 @@ class _Client:
         else:
             statement = f"UPDATE {row[0]} SET v = v + 1 WHERE id = ?"
         answer, begun, ended = self._ask(statement, [row[1]], row, Add())
-        # A row that was not there for an UPDATE has been read as such.
+        # An UPDATE that found no row counts as reading its absence.
         self._history.add(row, Call(begun, ended, Add() if answer.row_count == 1 else Read(None)))
 
     def insert(self, table: str, epoch: int, count: int) -> None:
-        """New members by one statement."""
+        """Insert ``count`` new members with one statement."""
         keys = [FIRST_MEMBER + next(self._numbers) for _ in range(count)]
         members = self._history.members
-        # They may be seen before the answer is here.
+        # They may become visible before the reply arrives.
         members.update({(table, key): "unknown" for key in keys})
         statement = f"INSERT INTO {table} (id, epoch) VALUES " + ", ".join(["(?, ?)"] * count)
         try:
             answer, _, _ = self._ask(statement, [value for key in keys for value in (key, epoch)])
         except Refused:
-            # A statement with several rows may have been done in part.
+            # A multi-row statement may have been applied in part.
             if count == 1:
                 members[table, keys[0]] = "refused"
             raise
@@ -265,7 +276,7 @@ class _Client:
             members.update({(table, key): "ok" for key in keys})
 
     def search(self, table: str, epoch: int, *, is_refreshed: bool) -> None:
-        """Whatever a search shows must be there for ever."""
+        """Scan the epoch's members and record them. A row that a scan has returned must never disappear."""
         if is_refreshed:
             self._ask(f"REFRESH TABLE {table}", [])
         answer, _, ended = self._ask(f"SELECT id FROM {table} WHERE epoch = ?", [epoch])

@@ -1,7 +1,7 @@
-"""Reads every copy of every shard by itself and compares them.
+"""Reads every shard copy separately and compares them.
 
-No statement asks for a certain copy. So nodes are stopped until a shard has only one left, which must answer then. A few such sets of nodes,
-always less than half of all, are enough for all copies.
+No statement can address a particular copy, so nodes are stopped until a shard has only one copy left, which then has to
+answer. A few such sets of stopped nodes, always a minority, cover all copies.
 """
 
 from __future__ import annotations
@@ -23,9 +23,12 @@ COLUMNS = "id, epoch, v, _seq_no, _primary_term, _version"
 
 
 def differing_copies(cluster: Cluster | Network, tables: Collection[str]) -> list[str]:
-    """What one copy has and another has not. Nobody may write meanwhile. Raises AssertionError if a copy cannot be read."""
+    """Return descriptions of the differences between shard copies. No client may write meanwhile.
+
+    Raise AssertionError if a copy cannot be read.
+    """
     for table in tables:
-        # Nobody makes other copies for those of the stopped nodes.
+        # Keep the master from replacing the copies on the stopped nodes.
         first_ready(cluster).sql(f"ALTER TABLE {table} SET (\"unassigned.node_left.delayed_timeout\" = '1h')")
     first_ready(cluster).sql("SET GLOBAL TRANSIENT cluster.routing.rebalance.enable = 'none'")
     wait_green(cluster)
@@ -67,7 +70,9 @@ def _homes(copies: Collection[Copy]) -> dict[tuple[str, int], set[str]]:
 
 
 def _best_stop(cluster: Cluster | Network, waiting: set[Copy]) -> set[str]:
-    """The minority of nodes whose end leaves most of the waiting copies alone."""
+    """Return the minority of nodes to stop so that as many unchecked copies as possible become their
+    shard's only copy.
+    """
     tables = {table for table, _, _ in waiting}
     homes = _homes(_copies(cluster, tables))
     names = [node.name for node in cluster.nodes]
@@ -85,7 +90,7 @@ def _best_stop(cluster: Cluster | Network, waiting: set[Copy]) -> set[str]:
 
 
 def _rows(cluster: Cluster | Network, table: str) -> Rows:
-    """All rows as soon as every shard has a primary."""
+    """Return all rows of the table, retrying until every shard has a primary."""
     failure: Exception | None = None
     for _ in polls(RECOVERY_TIMEOUT_S, interval_s=0.2):
         try:

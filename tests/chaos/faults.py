@@ -1,7 +1,7 @@
-"""Everything that is done to the nodes: each fault is a context manager that breaks something and mends it again.
+"""The faults that are injected into nodes. Each is a context manager that breaks something and repairs it on exit.
 
-A *plan* is made of a seed alone, so that it can be printed and tried again. Where a fault depends on what is where (which shard can move),
-that is found out when it happens, in the order that the plan gives.
+A *plan* depends only on a seed, so it can be printed and replayed. Where a fault depends on the cluster's state, such
+as which shard can move, that is decided when it happens, using the node order from the plan.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from typing import Final
 from demo.processes import Cluster, Node, SqlError, polls, tail
 from tests.netns.network import Network
 
-#: Table → its number of replicas. Never are more data directories lost at a time than the smaller promises to bear.
+#: The number of replicas of each table. No more data directories are lost at a time than the smaller number tolerates.
 REPLICAS: Final = {"one": 1, "two": 2}
-#: Wanted of a cluster that nobody hurts any more: that all its copies are complete.
+#: The time in which an undisturbed cluster must bring all shard copies back in sync.
 RECOVERY_TIMEOUT_S: Final = 180.0
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """``order`` has the indexes of all nodes, those hit first; it lasts ``seconds``."""
+    """One fault, lasting ``seconds``. ``order`` has the indexes of all nodes, with the affected ones first."""
 
     kind: str
     order: tuple[int, ...]
@@ -37,14 +37,17 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """Faults that begin one after the other and are mended together. ``is_followed_at_once``: the next round waits for no recovery."""
+    """Faults that begin one after another and are repaired together.
+
+    With ``is_followed_at_once``, the next round does not wait for recovery.
+    """
 
     faults: tuple[Fault, ...]
     is_followed_at_once: bool
 
 
 def made_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[Round]:
-    """Every kind comes about as often as any other."""
+    """Build a random plan of rounds in which all kinds of fault are about equally frequent."""
     chance = random.Random(seed)
     plan: list[Round] = []
     waiting: list[str] = []
@@ -75,29 +78,29 @@ def _killed_nodes(nodes: Sequence[Node]) -> Iterator[None]:
 
 
 def _start(node: Node) -> None:
-    """If another fault has not done so already."""
+    """Start the node unless another fault has already restarted it."""
     if node.process is None:
         node.start()
 
 
 def killed(cluster: Cluster | Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """kill -9 of one node."""
+    """Kill one node with SIGKILL."""
     return _killed_nodes([cluster.nodes[fault.order[0]]])
 
 
 def two_killed(cluster: Cluster | Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """kill -9 of two nodes at once."""
+    """Kill two nodes at once with SIGKILL."""
     return _killed_nodes([cluster.nodes[index] for index in fault.order[:2]])
 
 
 def all_killed(cluster: Cluster | Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """kill -9 of all nodes at once."""
+    """Kill all nodes at once with SIGKILL."""
     return _killed_nodes([cluster.nodes[index] for index in fault.order])
 
 
 @contextlib.contextmanager
 def frozen(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
-    """SIGSTOP of one node, and SIGCONT."""
+    """Suspend one node with SIGSTOP, and resume it with SIGCONT."""
     process = cluster.nodes[fault.order[0]].process
     if process is not None:
         process.send_signal(signal.SIGSTOP)
@@ -108,7 +111,7 @@ def frozen(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
 
 @contextlib.contextmanager
 def restarted(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
-    """SIGTERM and a new start of one node after the other; the next one once the last answers."""
+    """Do a rolling restart with SIGTERM, moving on to the next node when the previous one answers."""
     for index in fault.order:
         node = cluster.nodes[index]
         node.stop()
@@ -121,7 +124,7 @@ def restarted(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
 
 @contextlib.contextmanager
 def wiped(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
-    """A node dies and comes back without its data. All other copies are complete when it does."""
+    """Kill a node and restart it without its data. All other shard copies are in sync beforehand."""
     wait_green(cluster)
     node = cluster.nodes[fault.order[0]]
     node.kill()
@@ -136,7 +139,7 @@ def wiped(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _cut(network: Network, pairs: Sequence[tuple[int, int]]) -> Iterator[None]:
-    """No packet gets from the first to the second of a pair."""
+    """Drop all packets from the first to the second node of each pair."""
     for source, target in pairs:
         network.drop(source, target)
     yield
@@ -148,32 +151,32 @@ def _between(side: Sequence[int], others: Sequence[int]) -> list[tuple[int, int]
 
 
 def isolated(network: Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """One node alone."""
+    """Partition one node from all others."""
     return _cut(network, _between(fault.order[:1], fault.order[1:]))
 
 
 def halves(network: Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """Two nodes and three."""
+    """Partition two nodes from the other three."""
     return _cut(network, _between(fault.order[:2], fault.order[2:]))
 
 
 def deaf(network: Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """Nothing reaches a node, but all hear it."""
+    """Drop all packets to one node, but not from it."""
     return _cut(network, [(other, fault.order[0]) for other in fault.order[1:]])
 
 
 def mute(network: Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """Nobody hears a node, but it hears all."""
+    """Drop all packets from one node, but not to it."""
     return _cut(network, [(fault.order[0], other) for other in fault.order[1:]])
 
 
 def bridge(network: Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """Two halves that see each other through the last node only."""
+    """Partition the nodes into two halves that are connected only through the last node."""
     return _cut(network, _between(fault.order[:2], fault.order[2:-1]))
 
 
 def ring(network: Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
-    """Each node sees its two neighbours only."""
+    """Let each node reach only its two neighbours."""
     count = len(fault.order)
     far = [
         (fault.order[a], fault.order[b])
@@ -186,7 +189,7 @@ def ring(network: Network, fault: Fault) -> contextlib.AbstractContextManager[No
 
 @contextlib.contextmanager
 def slow(network: Network, fault: Fault) -> Iterator[None]:
-    """Two nodes behind lines that are slow and lose packets."""
+    """Make the links of two nodes slow and lossy."""
     for index in fault.order[:2]:
         network.slow_down(index, loss=0.2, kilobits=1000)
     yield
@@ -198,7 +201,7 @@ def slow(network: Network, fault: Fault) -> Iterator[None]:
 
 @contextlib.contextmanager
 def full_disks(network: Network, fault: Fault) -> Iterator[None]:
-    """The disks of two nodes have no byte left."""
+    """Fill the disks of two nodes completely."""
     fillers = [network.nodes[index].data / "filler" for index in fault.order[:2]]
     for filler in fillers:
         _fill(filler)
@@ -208,7 +211,7 @@ def full_disks(network: Network, fault: Fault) -> Iterator[None]:
 
 
 def _fill(filler: Path) -> None:
-    """The file takes what is free, to the last page."""
+    """Grow the file until the disk has no free page left."""
     with filler.open("ab", buffering=0) as file:
         for size in (1 << 20, 4096):
             with contextlib.suppress(OSError):
@@ -221,7 +224,7 @@ def _fill(filler: Path) -> None:
 
 @contextlib.contextmanager
 def moved(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
-    """A copy is sent to a node that has none of its shard."""
+    """Relocate a shard copy to a node that has no copy of that shard."""
     node = first_ready(cluster)
     homes: dict[tuple[str, int], list[str]] = {}
     query = "SELECT table_name, id, node['name'] FROM sys.shards WHERE schema_name = 'doc' ORDER BY 1, 2, 3"
@@ -233,7 +236,7 @@ def moved(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
     target = next(
         (cluster.nodes[index].name for index in fault.order if cluster.nodes[index].name not in names), source
     )
-    # A move that is not possible now is refused, and that is right.
+    # It is correct for the cluster to refuse a move that is not possible now.
     with contextlib.suppress(SqlError):
         node.sql(f"ALTER TABLE {table} REROUTE MOVE SHARD {shard} FROM '{source}' TO '{target}'")
     yield
@@ -241,14 +244,17 @@ def moved(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
 
 @contextlib.contextmanager
 def replicated(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
-    """Each table gets the number of replicas of the other, and then its own again."""
+    """Swap the tables' numbers of replicas. They are restored at the end of the round."""
     for table, replicas in zip(REPLICAS, reversed(REPLICAS.values()), strict=True):
         set_replicas(cluster, table, replicas)
     yield
 
 
 def set_replicas(cluster: Cluster | Network, table: str, replicas: int) -> None:
-    """As soon as there is a master to do it. The nodes are asked in turn: one that is cut off answers reads, but reaches no master."""
+    """Set a table's number of replicas, retrying until there is a master.
+
+    The nodes are tried in turn, because one that is cut off answers reads but reaches no master.
+    """
     nodes = itertools.cycle(cluster.nodes)
     for _ in polls(RECOVERY_TIMEOUT_S, interval_s=0.2):
         with contextlib.suppress(SqlError, OSError):
@@ -258,7 +264,7 @@ def set_replicas(cluster: Cluster | Network, table: str, replicas: int) -> None:
 
 
 def first_ready(cluster: Cluster | Network) -> Node:
-    """A node that answers."""
+    """Wait for any node to answer, and return it."""
     for _ in polls(RECOVERY_TIMEOUT_S, interval_s=0.1):
         for node in cluster.nodes:
             if node.process is not None and node.is_ready():
@@ -267,7 +273,10 @@ def first_ready(cluster: Cluster | Network) -> Node:
 
 
 def wait_green(cluster: Cluster | Network) -> float:
-    """Until every node answers, sees all others, and says that every copy is complete; the seconds it took. Raises AssertionError."""
+    """Wait until every node answers, sees all others and reports green health.
+
+    Return the seconds taken, or raise AssertionError.
+    """
     began, told = time.monotonic(), {}
     for _ in polls(RECOVERY_TIMEOUT_S, interval_s=0.2):
         for node in cluster.nodes:
@@ -286,14 +295,14 @@ def wait_green(cluster: Cluster | Network) -> float:
 
 Kind = Callable[..., contextlib.AbstractContextManager[None]]
 
-#: Faults for nodes wherever they run, and those that need a network and disks of their own.
+#: Faults that work on any nodes, and faults that need separate network namespaces and disks.
 ANYWHERE: Final[tuple[Kind, ...]] = (killed, two_killed, all_killed, frozen, restarted, wiped, moved, replicated)
 IN_NETWORKS: Final[tuple[Kind, ...]] = (isolated, halves, deaf, mute, bridge, ring, slow, full_disks)
 KINDS: Final = {kind.__name__: kind for kind in (*ANYWHERE, *IN_NETWORKS)}
 
 
 def carry_out(cluster: Cluster | Network, one: Round) -> None:
-    """All faults of a round, one during the other, and all mended."""
+    """Inject a round's faults so that they overlap, then repair them all."""
     with contextlib.ExitStack() as stack:
         for fault in one.faults:
             stack.enter_context(KINDS[fault.kind](cluster, fault))

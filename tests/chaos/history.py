@@ -1,7 +1,8 @@
-"""What clients asked and were told, and what is wrong with it.
+"""Records the clients' calls and replies, and checks them for violated guarantees.
 
-Two kinds of rows. *Registers and counters* are changed again and again; all calls on one must be linearizable. *Members* are inserted once
-and never changed; each that was acknowledged must be there in the end, once, and each that a search ever showed, too.
+There are two kinds of rows. *Registers and counters* are changed repeatedly, and all calls on one must be linearizable.
+*Members* are inserted once and never changed. Each member that was acknowledged, or that a scan ever returned, must
+exist exactly once at the end.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ Row = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A broken promise."""
+    """A violated guarantee."""
 
     #: "lost", "doubled", "stale" or "dirty".
     kind: str
@@ -33,18 +34,18 @@ class Finding:
 
 @dataclass
 class History:
-    """Filled by many threads; judged when they rest."""
+    """The record of all calls. Many threads add to it, and it is checked when they are idle."""
 
-    #: What the rows hold before the first call; those that are not named are not there.
+    #: The rows' values before the first call. Rows that are not listed do not exist.
     initial: dict[Row, int] = field(default_factory=dict)
     calls: dict[Row, list[Call]] = field(default_factory=lambda: defaultdict(list))
-    #: Writes that were refused, with the reason: nobody may ever see their values.
+    #: Refused writes, with the reason. Their values must never be read.
     refused: dict[Row, list[tuple[Call, str]]] = field(default_factory=lambda: defaultdict(list))
-    #: Members by outcome: "ok", "refused", "unknown".
+    #: The outcome of each member's insert: "ok", "refused" or "unknown".
     members: dict[Row, str] = field(default_factory=dict)
-    #: Members that searches showed, with the time at which the first of these ended.
+    #: The members that scans returned, with the end time of the first such scan.
     shown: dict[Row, float] = field(default_factory=dict)
-    #: The longest time that a statement took: seconds, and when it ended where.
+    #: The slowest statement: its duration in seconds, and when and where it ended.
     slowest: tuple[float, str] = (0.0, "")
     outcomes: Counter[str] = field(default_factory=Counter)
     lock: threading.Lock = field(default_factory=threading.Lock)
@@ -62,10 +63,13 @@ class History:
             for key in keys:
                 self.shown.setdefault((table, key), at)
 
-    # --- judging -----------------------------------------------------------------------------------------------------
+    # --- checking ---
 
     def judged_at_the_end(self, node: Node, tables: Iterable[str]) -> list[Finding]:
-        """All that is wrong, after one more read of every row. Nobody writes any more, and every shard is there."""
+        """Read every row once more and return all findings.
+
+        Writes must have stopped, and every shard must be available.
+        """
         members = {}
         for table in tables:
             keys = [key for other, key in self.calls if other == table]
@@ -78,7 +82,9 @@ class History:
         return self.wrong_rows() + self._wrong_members(members)
 
     def wrong_rows(self, rows: Iterable[Row] | None = None) -> list[Finding]:
-        """What no single copy would have answered of these registers and counters, or of all."""
+        """Return a finding for each of these registers and counters (by default all) whose history is
+        not linearizable.
+        """
         found = []
         for row in [*self.calls] if rows is None else rows:
             calls = self.calls[row]
@@ -88,7 +94,7 @@ class History:
         return found
 
     def _kind(self, row: Row, calls: list[Call], misfit: Call) -> str:
-        """The name of what went wrong: which of the answers would have to be another one."""
+        """Classify a non-linearizable history as "doubled", "dirty", "lost" or "stale"."""
         if isinstance(misfit.operation, Read) and any(isinstance(call.operation, Add) for call in calls):
             added = [call for call in calls if isinstance(call.operation, Add)]
             begun = self.initial.get(row, 0) + sum(call.begun < misfit.ended for call in added)
@@ -99,13 +105,13 @@ class History:
         return self._lost_or_stale(row, calls)
 
     def _lost_or_stale(self, row: Row, calls: list[Call]) -> str:
-        """Stale if only reads are wrong, the last one excepted."""
+        """Return "stale" if the history is linearizable without its reads, except a final one, and "lost" otherwise."""
         last = max(calls, key=lambda call: call.begun)
         writes = [call for call in calls if call is last or not isinstance(call.operation, Read)]
         return "stale" if first_misfit(writes, self.initial.get(row)) is None else "lost"
 
     def _wrong_members(self, final: dict[str, list[int]]) -> list[Finding]:
-        """``final`` are the keys of all members at the end, by table."""
+        """Return the findings for insert-only rows. ``final`` has the keys of all members at the end, by table."""
         found = []
         there = Counter((table, key) for table, keys in final.items() for key in keys)
         for row, count in there.items():
@@ -121,10 +127,10 @@ class History:
                 found.append(Finding("dirty", row, f"shown by a search at {at:.3f}, and not there at the end"))
         return found
 
-    # --- a file ------------------------------------------------------------------------------------------------------
+    # --- output ---
 
     def write(self, path: Path, findings: Iterable[Finding]) -> None:
-        """All that is known of the rows with findings, one JSON object a line; times are seconds of one clock."""
+        """Write the histories of the rows with findings, one JSON object per line. Times are seconds on one clock."""
         with path.open("w", encoding="utf-8") as file:
             for finding in findings:
                 row = finding.row

@@ -1,17 +1,19 @@
-"""Decides whether calls on one row, which overlapped in time, could have been done one after the other.
+"""Decides whether overlapping calls on one row are linearizable.
 
-A history is *linearizable* if every call can be given one moment between its beginning and its end so that a single copy, doing them
-in the order of these moments, would have answered the same. The search is Wing and Gong's ("Testing and verifying concurrent objects",
-1993): take any call that may come next, and go back when none fits. Lowe's memo ("Testing for linearizability", 2017) keeps it from being
-at the same place twice. A place, or *configuration*, is which calls are done and what the row holds.
+A history is *linearizable* if every call can be assigned a moment between its start and its end such that a single
+copy, executing the calls in that order, would have given the same replies. The search is Wing and Gong's ("Testing and
+verifying concurrent objects", 1993): take any call that may come next, and backtrack when none fits. Lowe's memoization
+("Testing for linearizability", 2017) avoids visiting a *configuration* twice; a configuration is the set of executed
+calls and the row's value.
 
 Three observations make it fast enough for thousands of calls:
 
-* A call that fits and changes nothing may come at once; nothing else has to be tried.
-* A call with unknown outcome may come at any time after it began, or never. It is tried only right before a call that does not fit without
-  it, and of several equal ones only the first. What was tried with fewer of them used up need not be tried with more.
-* Every value is written once. So if somebody saw the value of an unknown write, it was done, and before that call ended. If nobody did, all
-  that counts is that the row held something else: all such writes are equal.
+- A call that fits and changes nothing can be executed immediately, without trying alternatives.
+- A call with an unknown outcome may take effect at any time after it started, or never. It is tried only right before a
+  call that does not fit without it, and of several equal ones only the first is tried. A configuration that was tried
+  with fewer of them used need not be tried with more.
+- Every value is written once. If a call saw the value of an unknown write, that write took effect before the call
+  ended. If no call did, it only matters that the row held some other value, so all such writes are equivalent.
 """
 
 from __future__ import annotations
@@ -23,38 +25,38 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, assert_never
 
-#: The end of a call whose outcome is unknown: it may still be done at any time.
+#: The end time of a call whose outcome is unknown. It may still take effect at any time.
 NEVER: Final = math.inf
-#: What a row holds after an unknown write whose value nobody has seen.
+#: The value of a row after an unknown write whose value no call has seen.
 _UNSEEN: Final = -1
-#: Places that are looked at before the search gives up; a minute or so.
+#: The number of configurations after which the search gives up, which takes about a minute.
 CONFIGURATIONS_MAX: Final = 2_000_000
 
-#: What a row holds; None if it is not there.
+#: A row's value, or None if the row does not exist.
 Value = int | None
 
 
 class SearchTooLong(Exception):
-    """``CONFIGURATIONS_MAX`` was reached: the history may be linearizable or not."""
+    """The search reached ``CONFIGURATIONS_MAX`` without deciding whether the history is linearizable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Saw this value."""
+    """A read that returned this value."""
 
     value: Value
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Wrote this value, whatever was there."""
+    """An unconditional write of this value."""
 
     value: int
 
 
 @dataclass(frozen=True, slots=True)
 class CompareAndSet:
-    """Wrote this value if ``expected`` was there. ``was_done`` is the answer."""
+    """A write of ``value`` on condition that the row held ``expected``. ``was_done`` is the reply."""
 
     expected: int
     value: int
@@ -63,14 +65,14 @@ class CompareAndSet:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Removed the row. ``was_there`` is the answer; None if there was none."""
+    """A delete of the row. ``was_there`` is the reply, or None if no reply arrived."""
 
     was_there: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Add:
-    """Counted up by one."""
+    """An increment by one."""
 
 
 Operation = Read | Write | CompareAndSet | Delete | Add
@@ -78,7 +80,10 @@ Operation = Read | Write | CompareAndSet | Delete | Add
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """What a client asked and was answered, and when, by one clock for all clients. ``ended`` is NEVER if the outcome is unknown."""
+    """An operation with its reply and its start and end times, on one clock for all clients.
+
+    ``ended`` is NEVER if the outcome is unknown.
+    """
 
     begun: float
     ended: float
@@ -86,14 +91,14 @@ class Call:
 
 
 class _Impossible:
-    """A single copy would have answered something else."""
+    """Marks a reply that a single copy could not have given."""
 
 
 _IMPOSSIBLE: Final = _Impossible()
 
 
 def _done(value: Value, operation: Operation) -> Value | _Impossible:
-    """What the row holds after the operation."""
+    """Return the row's value after the operation, or _IMPOSSIBLE if the recorded reply contradicts ``value``."""
     match operation:
         case Read(seen):
             return value if seen == value else _IMPOSSIBLE
@@ -112,16 +117,16 @@ def _done(value: Value, operation: Operation) -> Value | _Impossible:
 
 
 def first_misfit(calls: Sequence[Call], initial: Value = None) -> Call | None:
-    """None if the history is linearizable, else the call that the longest attempt could not get past.
+    """Return None if the history is linearizable, or else the call that the longest attempt could not get past.
 
-    Raises SearchTooLong.
+    Raise SearchTooLong if the search exceeds its limit.
     """
     calls = _with_known_outcomes(calls)
     known = sorted((call for call in calls if call.ended != NEVER), key=lambda call: call.begun)
     if not known:
         return None
     unknown = [call for call in calls if call.ended == NEVER]
-    # What is impossible even if each unknown call could be done again and again is found quickly: nobody has to count them.
+    # First let unknown calls repeat without limit. That search is fast, and what fails even then is impossible.
     return _search(known, _Unknown(unknown, is_counted=False), initial) or _search(
         known, _Unknown(unknown, is_counted=True), initial
     )
@@ -145,14 +150,15 @@ def _search(known: Sequence[Call], unknown: _Unknown, initial: Value) -> Call | 
 
 
 class _Unknown:
-    """The calls with unknown outcome, none of whose values was seen."""
+    """The calls with an unknown outcome whose values were never seen."""
 
     def __init__(self, calls: Sequence[Call], *, is_counted: bool) -> None:
-        #: Whether each can be done only once.
+        #: True if each call may take effect only once.
         self.is_counted = is_counted
-        #: Equal operations with the times at which they began.
+        #: Groups of equal operations, with their start times.
         self.groups: list[tuple[Operation, list[float]]] = []
-        #: When the first began that replaces this value. It can be done once only, for the value never comes back; so nobody counts these.
+        #: For each expected value, the start of the first compare-and-set that replaces it. Values never recur, so
+        #: these can apply only once and need no counting.
         self.replacing: dict[Value, float] = {}
         groups: dict[Operation, list[float]] = defaultdict(list)
         for call in sorted(calls, key=lambda call: call.begun):
@@ -164,18 +170,18 @@ class _Unknown:
 
 
 class _Configuration(NamedTuple):
-    """A place in the search."""
+    """A state of the search."""
 
-    #: The number of the first known call that is not done, and those done after it, as bits.
+    #: The index of the first known call that has not been executed, and a bit mask of the executed calls after it.
     first: int
     done: int
     value: Value
-    #: How many of each group of equal unknown calls are done.
+    #: How many calls of each group of equal unknown calls have been executed.
     used: tuple[int, ...]
 
 
 class _Visited:
-    """The configurations that were tried. With fewer unknown calls used up, everything is possible that is possible with more."""
+    """The configurations already tried. One that has used fewer unknown calls subsumes one that has used more."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -191,9 +197,9 @@ class _Visited:
 
 
 def _next(configuration: _Configuration, known: Sequence[Call], unknown: _Unknown) -> Iterator[_Configuration]:
-    """The configurations after one more known call, and the unknown ones that it needs."""
+    """Yield the configurations reachable by one more known call, preceded by any unknown calls that it needs."""
     first, done, value, used = configuration
-    # A call may come next if it began before all others that are left have ended.
+    # A call may come next if it started before all other remaining calls ended.
     earliest_end, changes, misfits = NEVER, [], []
     for number in range(first, len(known)):
         if done >> (number - first) & 1:
@@ -222,7 +228,7 @@ def _next(configuration: _Configuration, known: Sequence[Call], unknown: _Unknow
 def _values_by_unknown(
     value: Value, used: tuple[int, ...], unknown: _Unknown, latest: float
 ) -> Iterator[tuple[Value, tuple[int, ...]]]:
-    """What the row may hold after unknown calls that began until ``latest``, and how many are used up then."""
+    """Yield each value that unknown calls started by ``latest`` could give the row, with the updated usage counts."""
     if unknown.replacing.get(value, NEVER) <= latest:
         yield _UNSEEN, used
     for group, (operation, begun) in enumerate(unknown.groups):
@@ -237,7 +243,7 @@ def _values_by_unknown(
 
 
 def _with(first: int, done: int, number: int) -> tuple[int, int]:
-    """One more call is done."""
+    """Mark call ``number`` as executed, and return the new ``first`` and ``done``."""
     done |= 1 << (number - first)
     while done & 1:
         first, done = first + 1, done >> 1
@@ -245,7 +251,9 @@ def _with(first: int, done: int, number: int) -> tuple[int, int]:
 
 
 def _with_known_outcomes(calls: Sequence[Call]) -> list[Call]:
-    """Unknown writes whose value was seen have ended by then; the others wrote something that nobody has seen."""
+    """Resolve unknown writes: one whose value was seen has ended by that time, and the others write the placeholder
+    _UNSEEN.
+    """
     seen: dict[int, float] = {}
     written: set[int] = set()
     for call in calls:

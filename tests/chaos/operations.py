@@ -1,14 +1,15 @@
 """Schema changes, resizes, snapshots and restores that run while the clients write and the faults happen.
 
-Each activity is a thread that repeats one step. A statement that fails promises nothing, and its step is given up. What
-an acknowledged statement promises is checked as soon as a node answers:
+Each activity is a thread that repeats one step. A failed statement guarantees nothing, and its step is abandoned. The
+guarantees of an acknowledged statement are checked as soon as a node answers:
 
-* A value in a new column or a new key of an object stays, although other statements rewrite its row all the time.
-* A snapshot that reports SUCCESS restores everything that was acknowledged before it began, even a partition that was
+- A value in a new column or a new key of an object survives, although other statements keep rewriting its row.
+- A snapshot that reports SUCCESS restores everything that was acknowledged before it began, even a partition that was
   dropped meanwhile, and no row that was refused.
-* A dropped partition can be restored into its table, and a row written during that restore stays whatever becomes of it.
+- A dropped partition can be restored into its table, and a row written during that restore survives whatever its
+  outcome.
 
-That no row is lost or changed by any of this, or by a resize, is judged with the history of the clients.
+The clients' history checks that none of this, nor a resize, loses or changes a row.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from tests.chaos.clients import Clients, counters_of
 from tests.chaos.faults import RECOVERY_TIMEOUT_S
 from tests.chaos.linearizability import NEVER, Add
 
-#: What a complete run has done and checked at least once.
+#: The checks that a complete run must pass at least once.
 CHECKS: Final = (
     "added columns",
     "dynamic columns",
@@ -40,7 +41,7 @@ CHECKS: Final = (
     "restored snapshots",
     "restored partitions",
 )
-#: So many new columns are kept; older ones are dropped.
+#: The number of added columns to keep. Older ones are dropped.
 _COLUMNS_KEPT: Final = 3
 #: DROP SNAPSHOT on a node that is killed would hold up later snapshots for minutes, so whole repositories are removed.
 _SNAPSHOTS_PER_REPOSITORY: Final = 5
@@ -62,7 +63,9 @@ class AddedValue:
 
 @dataclass(frozen=True, slots=True)
 class Acknowledged:
-    """What a snapshot of a table has to hold: members, the least value of each counter, and values of new columns."""
+    """What a snapshot of a table must contain: members, the minimum value of each counter, and the values of new
+    columns.
+    """
 
     members: set[int]
     counters: dict[int, int]
@@ -81,7 +84,7 @@ class Operations:
     ) -> None:
         #: How often each of ``CHECKS`` has passed, and how snapshots have ended.
         self.counts: Counter[str] = Counter()
-        #: Broken promises, and errors that no statement should get.
+        #: Violated guarantees, and errors that no statement should get.
         self.failures: list[str] = []
         self._nodes, self._clients, self._repositories = nodes, clients, repositories
         self._tables = clients.tables

@@ -1,4 +1,4 @@
-"""Every kind of broken promise is found and called by its name."""
+"""Every kind of violated guarantee is detected and classified correctly."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ROW = ("t", 1)
 
 
 class FinalRows:
-    """A node that answers with what the tables hold at the end."""
+    """A fake node that returns the tables' final contents."""
 
     def __init__(self, values: dict[int, int], members: list[int]) -> None:
         self._values, self._members = values, members
@@ -38,7 +38,7 @@ class FinalRows:
         ("stale", [Call(0, 1, Add()), Call(2, 3, Read(0))], 1),
     ],
 )
-def test_a_register_or_counter_is_wrong(kind: str, calls: list[Call], final: int) -> None:
+def test_violations_on_registers_and_counters_are_classified(kind: str, calls: list[Call], final: int) -> None:
     history = History(initial={ROW: 0} if isinstance(calls[0].operation, Add) else {})
     for call in calls:
         history.add(ROW, call)
@@ -59,14 +59,16 @@ def test_a_register_or_counter_is_wrong(kind: str, calls: list[Call], final: int
         ("dirty", "refused", False, [1]),
     ],
 )
-def test_a_member_is_wrong(kind: str | None, outcome: str, is_shown: bool, final: list[int]) -> None:
+def test_violations_on_insert_only_rows_are_classified(
+    kind: str | None, outcome: str, is_shown: bool, final: list[int]
+) -> None:
     history = History(members={ROW: outcome})
     history.show("t", [1] if is_shown else [], 5.0)
     found = history.judged_at_the_end(FinalRows({}, final), ["t"])  # type: ignore[arg-type]
     assert [finding.kind for finding in found] == ([kind] if kind else [])
 
 
-def test_the_calls_on_a_wrong_row_are_written_in_their_order(tmp_path: Path) -> None:
+def test_the_calls_on_a_violating_row_are_written_in_start_order(tmp_path: Path) -> None:
     history = History()
     history.add(ROW, Call(2, NEVER, Write(2)))
     history.refuse(ROW, Call(1, 3, Write(1)), "disk full")

@@ -1,7 +1,8 @@
-"""The three faults that Jepsen found in CrateDB 0.54.9, looked for on three real nodes: `make chaos` at length, without a network to cut.
+"""Looks for the three anomalies that Jepsen found in CrateDB 0.54.9, on three real nodes: a short `make chaos` without
+network faults.
 
-Source: https://aphyr.com/posts/332-jepsen-crate-0-54-9-version-divergence. One run serves all tests.
-Columns are added, and tables are resized, saved and restored during it.
+Source: https://aphyr.com/posts/332-jepsen-crate-0-54-9-version-divergence. All tests share one run, during which
+columns are added and tables are resized, snapshotted and restored.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from tests.chaos.operations import Operations
 
 pytestmark = pytest.mark.processes
 
-#: Without replicas a row survives the death of its node, and is read again when that comes back.
+#: Without replicas, a row survives the death of its node and is readable again when the node returns.
 TABLES: Final = {"none": 0, "one": 1}
-#: The old primary goes on when another one leads; it dies; all die; and a copy moves meanwhile.
+#: The old primary resumes after a replica was promoted; a node dies while a shard copy relocates; all nodes die.
 PLAN: Final = (
     Round((Fault("frozen", (0, 1, 2), 4.5),), is_followed_at_once=True),
     Round((Fault("moved", (1, 0, 2), 0.0), Fault("killed", (1, 2, 0), 0.5)), is_followed_at_once=True),
@@ -32,7 +33,7 @@ PLAN: Final = (
 
 @dataclass(frozen=True)
 class Outcome:
-    """Of clients that worked while the faults of PLAN happened."""
+    """The results of running the clients through the faults in PLAN."""
 
     findings: list[Finding]
     differing_copies: list[str]
@@ -65,20 +66,23 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
 
 
 def test_updates_by_version_are_not_lost(outcome: Outcome) -> None:
-    """Of two clients that read a row and write it if its version is still the same, only one succeeds. Nor is any other write lost."""
+    """Of two clients that read a row and update it if its version is unchanged, only one succeeds.
+
+    No other write is lost either.
+    """
     assert outcome.of_kind("lost", "doubled") == []
 
 
 def test_there_are_no_dirty_reads(outcome: Outcome) -> None:
-    """What a read or a search has shown was written, and stays."""
+    """Every value that a read or scan returned was really written, and does not disappear."""
     assert outcome.of_kind("dirty", "stale") == []
 
 
 def test_copies_do_not_diverge(outcome: Outcome) -> None:
-    """Every copy has the same rows with the same versions when it is the only one left."""
+    """Every shard copy returns the same rows and versions when it is the only one left."""
     assert outcome.differing_copies == []
 
 
 def test_new_columns_and_backups_keep_what_was_acknowledged(outcome: Outcome) -> None:
-    """Values of added columns stay, and a successful snapshot restores every row from before its beginning."""
+    """Values of added columns survive, and a successful snapshot restores every row acknowledged before it began."""
     assert outcome.failed_operations == []

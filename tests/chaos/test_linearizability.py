@@ -1,4 +1,4 @@
-"""Histories that a single copy could have given are accepted, others are refused; and in doubt all orders are tried one by one."""
+"""The checker accepts linearizable histories, rejects others, and agrees with trying every order."""
 
 from __future__ import annotations
 
@@ -55,17 +55,17 @@ def history(rows):
 
 
 @pytest.mark.parametrize("name", ACCEPTED)
-def test_is_accepted(name):
+def test_a_linearizable_history_is_accepted(name):
     assert first_misfit(history(ACCEPTED[name])) is None
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_is_refused(name):
+def test_a_non_linearizable_history_is_rejected(name):
     assert first_misfit(history(REFUSED[name])) is not None
 
 
 def linearizable(chance, length, *, clients=6):
-    """Calls with a moment each at which a single copy does them; some get no answer, and some of these are never done."""
+    """Generate a random linearizable history. Some calls get no reply, and some of those never take effect."""
     calls, value, number, kinds = [], None, 0, ("read", "read", "write", "set", "delete")
     for moment in range(length):
         begun, ended = moment - chance.random() * clients, moment + chance.random() * clients
@@ -95,7 +95,7 @@ def linearizable(chance, length, *, clients=6):
     return calls
 
 
-def test_thousands_of_calls_are_accepted_and_a_single_old_read_among_them_is_found():
+def test_thousands_of_calls_are_accepted_and_a_single_stale_read_among_them_is_found():
     calls = linearizable(random.Random(1), 3000)
     assert first_misfit(calls) is None
     writes = [call for call in calls if isinstance(call.operation, Write) and call.ended != NEVER]
@@ -105,7 +105,7 @@ def test_thousands_of_calls_are_accepted_and_a_single_old_read_among_them_is_fou
 
 
 def is_linearizable_by_trial(calls):
-    """Every order of every choice of the unknown calls."""
+    """Decide linearizability by trying every order of every subset of the unknown calls."""
     known = [call for call in calls if call.ended != NEVER]
     unknown = [call for call in calls if call.ended == NEVER]
     for count in range(len(unknown) + 1):
@@ -123,12 +123,12 @@ def is_linearizable_by_trial(calls):
     return False
 
 
-def test_small_histories_are_judged_as_if_every_order_was_tried():
+def test_verdicts_on_small_histories_agree_with_brute_force():
     verdicts = []
     for seed in range(500):
         chance = random.Random(seed)
         calls = linearizable(chance, 6, clients=3)
-        if seed % 4:  # broken: calls change their times, or reads their values
+        if seed % 4:  # corrupt the history: change a call's times or a read's value
             number = chance.randrange(6)
             call = calls[number]
             if isinstance(call.operation, Read):
@@ -141,7 +141,7 @@ def test_small_histories_are_judged_as_if_every_order_was_tried():
     assert 50 < verdicts.count(False) < 450, "both verdicts are tried"
 
 
-def test_a_search_that_takes_too_long_says_so(monkeypatch):
+def test_a_search_that_exceeds_its_limit_raises(monkeypatch):
     monkeypatch.setattr(linearizability, "CONFIGURATIONS_MAX", 100)
     writes = [Call(0, 9, Write(number)) for number in range(8)]
     with pytest.raises(SearchTooLong):

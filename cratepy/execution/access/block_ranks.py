@@ -1,4 +1,7 @@
-"""Blocks ranked by their statistics, for ORDER BY with LIMIT and for ``min`` and ``max``: one that cannot have a winner is not read."""
+"""Ranks blocks by their min/max statistics, for ORDER BY with LIMIT and for ``min`` and ``max``.
+
+A block that cannot contain one of the top rows is not read.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from cratepy.model.relations import Aggregation
 
 
 def has_bounds(key: SortKey) -> bool:
-    """Whether blocks can be ranked by their statistics of it."""
+    """Return True if the sort key is a column whose min/max statistics can be used to rank blocks."""
     kind = key.expression.type
     return isinstance(key.expression, Column) and (
         kind.is_integer or kind.is_timestamp or kind.kind in ("date", "real", "double precision")
@@ -20,14 +23,14 @@ def has_bounds(key: SortKey) -> bool:
 
 
 def rank(value: Any, key: SortKey) -> float:
-    """The lower, the earlier. NaN may be anywhere, so it counts as the last."""
+    """Map a value to a number that is lower the earlier the value sorts. NaN may sort anywhere, so it ranks last."""
     if value is None:
         return -math.inf if key.nulls_first else math.inf
     return math.inf if value != value else -value if key.is_descending else value
 
 
 def best_rank(part: BlockRows, key: SortKey) -> float:
-    """No row of the part comes earlier. The key is a column that :func:`has_bounds`."""
+    """Return a lower bound on the rank of the block's rows. The key must satisfy :func:`can_rank_blocks`."""
     assert isinstance(key.expression, Column)
     known = part.statistics(part.source_of(key.expression.id))
     if known is None or known.minimum is None or known.maximum is None or (known.null_count and key.nulls_first):
@@ -36,7 +39,10 @@ def best_rank(part: BlockRows, key: SortKey) -> float:
 
 
 def orders_of_extremes(step: Aggregation) -> list[SortKey]:
-    """For each aggregate the order whose first value it is; none unless all are ``min`` or ``max`` of all rows."""
+    """Return, for each ``min`` or ``max`` aggregate, the sort key whose first value is the aggregate's result.
+
+    Return an empty list unless all aggregates are an unfiltered, ungrouped ``min`` or ``max`` of a rankable column.
+    """
     keys = []
     for item in step.aggregates:
         match item.expression:
@@ -48,7 +54,11 @@ def orders_of_extremes(step: Aggregation) -> list[SortKey]:
 
 
 def holders_of_extremes(parts: Sequence[BlockRows], keys: Sequence[SortKey]) -> list[BlockRows]:
-    """Parts among which is the first value of each order. A bound is the value of a row, but that may have been deleted."""
+    """Return a subset of the blocks that contains the first value in each of the sort orders.
+
+    A block's minimum or maximum is the value of one of its rows, but that row may have been deleted. Only a block that
+    still has all its rows can therefore rule out other blocks.
+    """
     wanted: set[int] = set()
     for key in keys:
         ranks = [best_rank(part, key) for part in parts]
@@ -56,7 +66,7 @@ def holders_of_extremes(parts: Sequence[BlockRows], keys: Sequence[SortKey]) -> 
         if not sure:
             return list(parts)
         best, holder = min(sure)
-        # Bounds do not tell 0.0 from -0.0.
+        # Min/max statistics do not distinguish 0.0 from -0.0.
         is_zero = best == 0 and isinstance(best, float)
         wanted |= {holder, *(place for place, one in enumerate(ranks) if one < best or (is_zero and one == 0))}
     return [parts[place] for place in sorted(wanted)]

@@ -1,4 +1,4 @@
-"""Rows of a scan that are not read yet: which of a block are still wanted, and which columns."""
+"""Describes the rows and columns that a scan selects from each block, without reading them yet."""
 
 from __future__ import annotations
 
@@ -25,22 +25,26 @@ from cratepy.storage.scanning import LiveBlock
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
 
-#: The source of a column that numbers the rows of a scan: the number of the block above the place in it.
+#: The source name of a virtual column that numbers a scan's rows: the block's number in the high bits, and the row's
+#: index in the low bits.
 ROW_NUMBER: Final = "_row_number"
 PLACE_BITS: Final = 16
-#: So few rows of several blocks are read value by value into one batch: an array costs as much as thirty values.
+#: Up to this many rows from several blocks are read value by value into one batch. Building an Arrow array costs as
+#: much as reading thirty values.
 CELL_ROWS_MAX: Final = 128
 
 
 @dataclass(frozen=True, slots=True)
 class BlockRows:
+    """A selection of rows and columns of one block that has not been read yet."""
+
     block: LiveBlock
     columns: tuple[ScanColumn, ...]
-    #: Of the columns.
+    #: The Arrow schema of `columns`.
     schema: pa.Schema
-    #: What ROW_NUMBER has above the place.
+    #: The block's number, which forms the high bits of ROW_NUMBER.
     number: int
-    #: Ascending; None: all live rows.
+    #: The positions of the selected rows in ascending order, or None for all live rows.
     places: np.ndarray | None = None
 
     @property
@@ -49,14 +53,19 @@ class BlockRows:
 
     @property
     def is_whole(self) -> bool:
-        """Whether it has all rows that were stored in the block."""
+        """Return True if every row stored in the block is selected, so none was deleted or filtered out."""
         return self.row_count == self.block.stored.row_count
 
     def source_of(self, column_id: int) -> str:
+        """Return the storage source name of the scan column with this id."""
         return next(column.source for column in self.columns if column.id == column_id)
 
     def memory_bytes(self) -> int:
-        """Texts stay in the mapped file unless they are compressed; what is not stored is made of the whole row."""
+        """Estimate the memory that reading the selection takes.
+
+        Strings stay in the memory-mapped file unless they are compressed. ``_doc`` and ``_raw`` are not stored and are
+        built from the whole row.
+        """
         stored, total = self.block.stored, 0
         for column, field in zip(self.columns, self.schema, strict=True):
             width = field.type.bit_width // 8 if pa.types.is_primitive(field.type) else VIEW_BYTES
@@ -71,13 +80,14 @@ class BlockRows:
 
     def column(self, source: str) -> pa.Array:
         if source.startswith(MATCH_SOURCE_PREFIX):
-            return pa.repeat(True, self.row_count)  # Only rows that were found have such a column.
+            return pa.repeat(True, self.row_count)  # A MATCH column is only requested for matching rows.
         if source != ROW_NUMBER:
             return self.block.column(source, self.places)
         first = self.number << PLACE_BITS
         return pa.array(np.arange(first, first + self.row_count))
 
     def codes(self, source: str) -> Codes | None:
+        """Return the dictionary codes of a column for the selected rows, or None if it is not stored as codes."""
         codes = self.block.codes(source)
         return codes if codes is None or self.places is None else codes.of_rows(self.places)
 
@@ -85,24 +95,27 @@ class BlockRows:
         return BlockRows(self.block, columns, schema, self.number, self.places)
 
     def values(self, column: ScanColumn) -> list[Any]:
+        """Return a column of the selected rows as Python values."""
         cells = None if self.places is None else self.block.cells(column.source, self.places)
         return from_arrow(self.column(column.source), column.type) if cells is None else cells
 
     def only(self, rows: np.ndarray) -> BlockRows:
-        """These of its rows."""
+        """Return a narrower selection. ``rows`` are indexes into the current selection."""
         places = rows.astype(np.uint16) if self.places is None else self.places[rows]
         return BlockRows(self.block, self.columns, self.schema, self.number, places)
 
     def statistics(self, source: str) -> Piece | None:
+        """Return the block's metadata (min, max, NULL count) for a column, or None if it is not stored."""
         return self.block.stored.described(source)
 
     def may_match(self, wanted: ColumnRange) -> bool:
+        """Return False if the block's statistics prove that no row is in the range."""
         return self.block.live.segment.may_match(self.block.index, (wanted,))
 
 
 @dataclass(frozen=True, slots=True)
 class UnsearchedRows:
-    """Those rows of a block that a text index will find when it is asked."""
+    """The rows of a block that match a full-text query, before the index has been asked which rows those are."""
 
     #: All rows of the block.
     whole: BlockRows
@@ -110,13 +123,14 @@ class UnsearchedRows:
 
     @property
     def row_count(self) -> int:
-        """At most."""
+        """Return an upper bound on the number of matching rows."""
         return self.whole.row_count
 
     def memory_bytes(self) -> int:
         return self.whole.memory_bytes()
 
     def searched(self) -> BlockRows:
+        """Ask the full-text index for the block's matching rows and return them as a selection."""
         places = self.matches.places(self.whole.block)
         return self.whole if places is None else self.whole.only(places)
 
@@ -129,6 +143,7 @@ def row_count(parts: Sequence[BlockRows]) -> int:
 
 
 def read_all(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+    """Read the selected rows: one batch for each block, or a single batch if there are only a few rows."""
     rows = row_count(parts)
     if len(parts) < 2 or rows > CELL_ROWS_MAX or any(part.places is None for part in parts):
         return [part.read() for part in parts]
@@ -137,14 +152,20 @@ def read_all(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
 
 
 def takes_all_ways(context: StatementContext) -> bool:
-    """Whether few rows are treated as many: then no access path asks whether it pays."""
+    """Return True if scan optimizations apply whatever the input size.
+
+    Tests use this to reach them with small tables.
+    """
     return not is_open(AccessPath.SHORT_FRAGMENTS, context.settings)
 
 
 def block_rows(
     scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange], context: StatementContext
 ) -> list[BlockRows]:
-    """What statistics and indexes leave of a scan. Raises StaleRouting if a shard does not know a column yet."""
+    """Return the blocks and rows of a scan that remain after pruning by statistics and column indexes.
+
+    Raise StaleRouting if a shard and the plan disagree about a column.
+    """
     indexed = ranges if is_open(AccessPath.COLUMN_INDEX, context.settings) else ()
     of_shards, schema = [shard.blocks(ranges) for shard in shards], arrow_schema(output_columns(scan))
     search = IndexSearch(indexed, is_forced=takes_all_ways(context))
@@ -159,13 +180,17 @@ def block_rows(
 
 
 def unsearched_rows(scan: Scan, shard: Shard, matches: Matches, ranges: Sequence[ColumnRange]) -> list[UnsearchedRows]:
-    """What statistics leave of a shard that has matches. Raises StaleRouting as :func:`block_rows` does."""
+    """Return a shard's blocks that remain after pruning by statistics, with their full-text search deferred.
+
+    Raise StaleRouting as :func:`select_block_rows` does.
+    """
     blocks, schema = shard.blocks_of(matches, ranges) if matches.count else [], arrow_schema(output_columns(scan))
     _check_columns(scan, blocks)
     return [UnsearchedRows(BlockRows(block, scan.columns, schema, 0), matches) for block in blocks]
 
 
 def _check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
+    """Raise StaleRouting if a scanned column was widened, so that its stored and planned types differ."""
     for column in scan.columns if blocks else ():
         if not column.source.startswith("_"):
             stored = blocks[0].layout.type_of(column.source)
@@ -174,5 +199,5 @@ def _check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
 
 
 def widened_meanwhile(column: ScanColumn) -> StaleRouting:
-    """Return the error that has a statement compiled again, because its plan and a shard disagree about a type."""
+    """Return the error that makes a statement recompile because its plan and a shard disagree about a column's type."""
     return StaleRouting(f"column {column.name} was widened after the statement had been planned")

@@ -1,7 +1,8 @@
-"""Tests the filter of a scan on the codes of its blocks, before anything is decoded.
+"""Evaluates a scan's filter on the dictionary codes of its blocks, before any value is decoded.
 
-Conditions on a column with few values are decided by the engine, once for each value of the scan's dictionary, so they mean what they mean
-there and need not be tested again. Of other numbers only the ranges of :mod:`pruning` are tested, and their conditions stay.
+For a column with few distinct values, the engine evaluates the conditions once for each value of the scan's dictionary.
+The result has the engine's semantics, so those conditions are removed from the filter. For other numeric columns only
+the ranges from :mod:`pruning` are tested, and their conditions stay in the filter.
 """
 
 from __future__ import annotations
@@ -26,20 +27,24 @@ from cratepy.model.types import DataType
 from cratepy.storage.encoding import is_fixed
 from cratepy.storage.operations import ColumnRange
 
-#: Codes that pass are compared with so many intervals at most; comparing is twenty times as fast as looking up.
+#: The most intervals of passing codes that are tested by comparison, which is twenty times as fast as a table lookup.
 _INTERVALS_MAX: Final = 8
-#: Over columns that fit the cache the engine tests simple conditions faster than rows are picked here: it has all threads.
+#: The least condition cost for which filtering here pays. If the columns fit in the cache, the engine evaluates simpler
+#: conditions faster, because it uses all threads.
 _WEIGHT_MIN: Final = 5
 _COMPARISON_WEIGHTS: Final = {"text": 3, "real": 2, "double precision": 2}
 _COMPARISONS: Final = frozenset(f"op_{symbol}" for symbol in ("=", "<>", "<", "<=", ">", ">="))
 _CONNECTIVES: Final = frozenset({"op_and", "op_or", "op_not", "op_isnull"})
 
-#: For the number of a part which of its rows pass; None: all.
+#: Maps a block's index to a mask of its rows that pass, or to None if all pass.
 Test = Callable[[int], np.ndarray | None]
 
 
 async def filtered_by_codes(step: Filter, ranges: Sequence[ColumnRange], steps: EarlySteps) -> Relation:
-    """The filter over fewer rows and without what was decided, if that pays. Its child is a leaf."""
+    """Apply a filter's conditions to the dictionary codes of the scan directly below it, if that is worthwhile.
+
+    Return the filter without the conditions that were fully applied, or only its child if none remain.
+    """
     leaf = step.child
     assert isinstance(leaf, ExchangeInput)
     parts, conditions = steps.parts(leaf.phase), conjuncts(step.predicate)
@@ -63,7 +68,10 @@ async def filtered_by_codes(step: Filter, ranges: Sequence[ColumnRange], steps: 
 
 
 async def keep_passing(number: int, tests: Sequence[Test], steps: EarlySteps) -> bool:
-    """Leave those rows of an input that pass all tests, if some blocks show that this pays."""
+    """Reduce input ``number`` to the rows that pass all tests, and return True.
+
+    Return False without changing it if a sample of its blocks shows that too many rows pass.
+    """
     parts = steps.parts(number)
 
     def passing(place: int) -> BlockRows:
@@ -80,12 +88,15 @@ async def keep_passing(number: int, tests: Sequence[Test], steps: EarlySteps) ->
 
 
 def has_dictionary(kind: DataType) -> bool:
-    """Whether columns of the type may be stored as codes."""
+    """Return True if columns of this type may be stored as dictionary codes."""
     return kind.is_integer or kind.is_timestamp or kind.kind in ("text", "date", "real", "double precision")
 
 
 def by_codes(dictionary: ScanDictionary, passing: np.ndarray, part: int) -> np.ndarray | None:
-    """A test; ``passing`` has a flag for each value of the dictionary."""
+    """Return a mask of one block's rows whose dictionary value passes, or None if all do.
+
+    ``passing`` has a flag for each value of the dictionary.
+    """
     table, numbers = dictionary.looked_up(passing, part), dictionary.codes[part].numbers
     intervals = list(islice(_intervals(table.tobytes()), _INTERVALS_MAX + 1))
     if intervals == [(0, len(table))]:
@@ -100,7 +111,7 @@ def by_codes(dictionary: ScanDictionary, passing: np.ndarray, part: int) -> np.n
 
 
 def _intervals(flags: bytes) -> Iterator[tuple[int, int]]:
-    """Start and end of each run of true."""
+    """Yield the start and exclusive end of each run of true flags."""
     end, flags = 0, flags + b"\0"
     while (start := flags.find(1, end)) >= 0:
         end = flags.find(0, start)
@@ -108,7 +119,7 @@ def _intervals(flags: bytes) -> Iterator[tuple[int, int]]:
 
 
 def _weight(condition: Expression) -> int:
-    """About the nanoseconds that the engine takes for a row beyond those of comparing integers."""
+    """Estimate the engine's cost of a condition, in nanoseconds per row beyond that of comparing integers."""
     total = 0
     for part in subexpressions(condition):
         if not isinstance(part, Call | InList) or not has_columns(part):
@@ -122,6 +133,7 @@ def _weight(condition: Expression) -> int:
 
 
 def _by_column(conditions: Sequence[Expression], steps: EarlySteps) -> dict[Column, list[Expression]]:
+    """Group the deterministic single-column conditions by column, for columns that may have a dictionary."""
     found: dict[int, tuple[Column, list[Expression]]] = {}
     for condition in conditions:
         column = only_column(condition)
@@ -131,7 +143,11 @@ def _by_column(conditions: Sequence[Expression], steps: EarlySteps) -> dict[Colu
 
 
 def _by_range(parts: Sequence[BlockRows], wanted: ColumnRange, place: int) -> np.ndarray | None:
-    """A test that NULLs may pass. A block without bounds has NaN, which compares in another way here."""
+    """Return a mask of one block's rows that are within the range, or None if all rows should be kept.
+
+    NULLs may pass. A block without min/max statistics is not tested: it contains NaN, which NumPy compares differently
+    from the engine.
+    """
     known = parts[place].statistics(wanted.source)
     if known is None or not isinstance(known.minimum, int | float) or not isinstance(known.maximum, int | float):
         return None

@@ -1,11 +1,11 @@
-"""Groups a scan by the codes of its texts instead of the texts.
+"""Groups a scan by the dictionary codes of its strings instead of by the strings themselves.
 
 ::
 
-    GROUP BY lower(agent)    becomes    (GROUP BY code) JOIN (code, lower(value) of the scan's dictionary)
+  GROUP BY lower(agent)    becomes    (GROUP BY code) JOIN (code, lower(value) of the scan's dictionary)
 
-A key's function is computed once for each value, and the engine hashes four bytes a row. Texts so short that they lie within their views
-are hashed as fast as their codes are looked up, and are left alone.
+A key expression is evaluated once for each distinct value, and the engine hashes four bytes per row. Strings short
+enough to be inlined in an Arrow string view are left alone: hashing them is as fast as looking up their codes.
 """
 
 from __future__ import annotations
@@ -44,18 +44,20 @@ from cratepy.storage.columns import VIEW_BYTES
 
 @dataclass(frozen=True, slots=True)
 class _CodedKey:
+    """A grouping key that is replaced by an integer code."""
+
     key: Item
-    #: The column of the scan that stands for it.
+    #: The integer column that is added to the scan in place of the key.
     code: OutputColumn
     dictionary: ScanDictionary
-    #: The different values of the key, and which of them each value of the dictionary gives.
+    #: The distinct values of the key, and for each dictionary value the index of its key value.
     values: pa.Array
     groups: np.ndarray
 
 
 @dataclass(frozen=True, slots=True)
 class _CodedRows:
-    """The rows of a block with the codes of keys behind their columns."""
+    """The rows of a block, with one column of codes appended for each encoded grouping key."""
 
     rows: BlockRows
     place: int
@@ -78,7 +80,10 @@ class _CodedRows:
 
 
 async def grouped_by_codes(step: Aggregation, leaf: ExchangeInput, steps: EarlySteps) -> Relation:
-    """The same groups. The aggregation stands right above the leaf, or above its filter."""
+    """Rewrite an aggregation to group by dictionary codes where that is worthwhile. The result is the same.
+
+    The aggregation must be directly above the leaf, or above the leaf's filter.
+    """
     parts = steps.parts(leaf.phase)
     keys = [one for key in step.keys if (one := await _coded(key, parts, steps))]
     if not keys:
@@ -103,6 +108,7 @@ async def grouped_by_codes(step: Aggregation, leaf: ExchangeInput, steps: EarlyS
 
 
 async def _coded(key: Item, parts: Sequence[BlockRows], steps: EarlySteps) -> _CodedKey | None:
+    """Build the dictionary encoding of a grouping key, or return None if it cannot or should not be encoded."""
     column, kind = only_column(key.expression), key.expression.type
     if column is None or TEXT not in (column.type, kind) or not has_dictionary(column.type):
         return None
@@ -122,6 +128,7 @@ async def _coded(key: Item, parts: Sequence[BlockRows], steps: EarlySteps) -> _C
 
 
 def _paying_dictionary(parts: Sequence[BlockRows], source: str, key: Item, *, is_forced: bool) -> ScanDictionary | None:
+    """Return the scan's dictionary for a key's column, or None if its values are too many or too short to benefit."""
     if isinstance(key.expression, Column) and not is_forced:
         codes = max(parts, key=lambda part: part.row_count).block.codes(source)
         if codes is None or batch_bytes(pa.record_batch([codes.dictionary], [""])) < 2 * VIEW_BYTES * codes.count:
@@ -130,6 +137,7 @@ def _paying_dictionary(parts: Sequence[BlockRows], source: str, key: Item, *, is
 
 
 def _with_values(groups: Relation, code: Item, key: _CodedKey, steps: EarlySteps) -> Relation:
+    """Join groups keyed by a code with the table of codes and values, to restore the key's value."""
     count = len(key.values)
     columns = OutputColumn(steps.new_id(), "", INTEGER), OutputColumn(key.key.id, key.key.name, key.key.expression.type)
     batch = batch_of(arrow_schema(columns), [pa.array(np.arange(count, dtype=np.int32)), key.values], count)

@@ -1,4 +1,6 @@
-"""One dictionary for a column over all blocks of a scan, so that something can be computed once for each value instead of each row."""
+"""Builds one dictionary for a column across all blocks of a scan, so that an expression can be evaluated once per
+distinct value instead of once per row.
+"""
 
 from __future__ import annotations
 
@@ -13,25 +15,30 @@ from cratepy.execution.access.block_rows import BlockRows, row_count
 from cratepy.records import dataclass
 from cratepy.storage.codes import Codes
 
-#: A dictionary pays if the scan has so many rows for each value.
+#: A dictionary is worthwhile if the scan has at least this many rows per value.
 _ROWS_A_VALUE: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
 class ScanDictionary:
-    #: In flight, NULL among them. There may be values that no row has.
+    """The values of one column across the blocks of a scan, and how each block's codes map to them."""
+
+    #: The values in execution representation, including NULL. Some may not occur in any row.
     values: pa.Array
-    #: For each part the codes of its rows, and where in ``values`` the values of these codes are.
+    #: For each block: the codes of its rows, and the indexes in ``values`` that those codes stand for.
     codes: Sequence[Codes]
     places: Sequence[np.ndarray | slice]
 
     def looked_up(self, table: np.ndarray, part: int) -> np.ndarray:
-        """``table`` has something for each of the values; this has it for each of the part's codes."""
+        """Convert an array indexed by the scan's dictionary into one indexed by the codes of one block."""
         return table[self.places[part]]
 
 
 def scan_dictionary(parts: Sequence[BlockRows], source: str, *, is_forced: bool = False) -> ScanDictionary | None:
-    """None if there are too many values. Of a block that has no codes, a small new one say, each row counts as a value."""
+    """Merge the blocks' dictionaries of a column into one. Return None if there are too many values.
+
+    In a block that has no codes, such as a small new one, each row counts as a value.
+    """
     room = limits.DICTIONARY_VALUES_MAX
     if not is_forced:
         room = min(room, row_count(parts) // _ROWS_A_VALUE)
@@ -65,7 +72,10 @@ def scan_dictionary(parts: Sequence[BlockRows], source: str, *, is_forced: bool 
 
 
 def distinct_values(values: pa.Array) -> tuple[pa.Array, np.ndarray]:
-    """Each value once, NULL too, and for each of the given ones where it is there. Floats are the same if their bits are."""
+    """Return the distinct values, including NULL, and each input value's index among them.
+
+    Floats are equal if their bits are equal.
+    """
     kind = values.type
     plain = values.cast(pa.large_string()) if kind == pa.string_view() else values
     if pa.types.is_floating(kind):
@@ -76,4 +86,5 @@ def distinct_values(values: pa.Array) -> tuple[pa.Array, np.ndarray]:
 
 
 def _each_row(column: pa.Array) -> Codes:
+    """Dictionary-encode a column trivially, with a separate code for every row."""
     return Codes(np.arange(len(column), dtype=np.uint32), len(column), column.type, column)

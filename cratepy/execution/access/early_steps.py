@@ -1,4 +1,8 @@
-"""What the steps before a fragment work with: its inputs by number, the engine for small fragments of their own, and threads for blocks."""
+"""Holds the state shared by the steps that reduce a fragment's scans before the fragment runs.
+
+It numbers the fragment's inputs, runs small auxiliary fragments in the engine, and spreads work on blocks over worker
+threads.
+"""
 
 from __future__ import annotations
 
@@ -36,67 +40,84 @@ from cratepy.storage.columns import taken
 
 _T = TypeVar("_T")
 
-#: Choosing rows pays if it leaves at most this share of them.
+#: Selecting rows early is worthwhile if at most this fraction of them remains.
 _SHARE_MAX: Final = 0.3
-#: Blocks that are tried to see what share is left.
+#: The number of blocks sampled to estimate selectivity.
 _TRIED: Final = 3
-#: Blocks of which the picked rows are read into one batch.
+#: The number of blocks whose selected rows are read into one batch.
 _BLOCKS_AT_ONCE: Final = 16
-#: Batches with fewer rows on average are put together: the engine takes as long for a batch as for some thousand rows.
+#: Batches with fewer rows on average are concatenated: the engine's overhead per batch equals the work for a few
+#: thousand rows.
 _SHORT_BATCH_ROWS: Final = 8_192
 
 
 class EarlySteps:
-    """Of one fragment. Its leaves are ExchangeInputs whose ``phase`` is the number of an input here."""
+    """The pre-execution state of one fragment.
+
+    The fragment's leaves are replaced by ExchangeInputs whose ``phase`` is an index into ``inputs``.
+    """
 
     def __init__(self, context: StatementContext, engine: Engine, workers: Workers, *, first_id: int) -> None:
         self.context, self.workers, self._engine = context, workers, engine
-        #: Whether steps are taken without asking whether they pay.
+        #: True if optimizations are applied without checking that they are worthwhile.
         self.is_forced = takes_all_ways(context)
         self.held_bytes_max = engine.held_bytes_max(context)
-        #: Gives ids that no column has.
+        #: Returns an unused column id on each call.
         self.new_id = itertools.count(first_id).__next__
         self.inputs: list[FragmentInput] = []
         self._bytes_left = self.held_bytes_max // 2
 
     def leaf(self, given: FragmentInput) -> ExchangeInput:
+        """Register an input and return a plan leaf that reads it."""
         self.inputs.append(given)
         return ExchangeInput(len(self.inputs) - 1, given.columns)
 
     def parts(self, number: int) -> list[BlockRows]:
-        """The blocks of an input, if it is a scan that is not read yet."""
+        """Return the unread blocks of input ``number``.
+
+        The list is empty unless the input is a scan that is still unread.
+        """
         return [part for part in self.inputs[number].unread if isinstance(part, BlockRows)]
 
     def unsearched(self, number: int) -> list[UnsearchedRows]:
-        """The same, if a text index has not been asked for their rows yet."""
+        """Return the blocks of input ``number`` whose full-text search has been deferred."""
         return [part for part in self.inputs[number].unread if isinstance(part, UnsearchedRows)]
 
     async def searched(self, parts: Sequence[BlockRows | UnsearchedRows]) -> list[BlockRows]:
-        """Those that have rows."""
+        """Run the deferred full-text search of these blocks, and return the blocks that have rows."""
         found = [part for part in parts if isinstance(part, BlockRows)]
         found += await self.workers.each(UnsearchedRows.searched, [p for p in parts if isinstance(p, UnsearchedRows)])
         return [part for part in found if part.row_count]
 
     def takes(self, path: AccessPath, leaf: ExchangeInput) -> bool:
-        """Whether the path is open, and the leaf has blocks for it."""
+        """Return True if the access path is enabled and the leaf has unread blocks to apply it to."""
         return bool(self.parts(leaf.phase)) and is_open(path, self.context.settings)
 
     def keep(self, number: int, parts: Sequence[Unread]) -> None:
+        """Replace the contents of input ``number`` with these blocks, dropping empty ones."""
         self.inputs[number] = FragmentInput(self.inputs[number].columns, [], [p for p in parts if p.row_count])
 
     def pays(self, left: Sequence[BlockRows], of: Sequence[BlockRows]) -> bool:
+        """Return True if the remaining rows are a small enough fraction of the original ones to justify selecting them
+        early.
+        """
         return self.is_forced or row_count(left) <= _SHARE_MAX * row_count(of)
 
     def is_large(self, number: int) -> bool:
-        """Whether the input is too large for the cache, so that every statement decodes what it reads."""
+        """Return True if the input is too large for the column cache, so that every statement decodes what it reads."""
         return unread_bytes(self.inputs[number]) > self.held_bytes_max
 
     def is_repeatable(self, expression: Expression) -> bool:
-        """Whether nobody can tell how often it is computed."""
+        """Return True if the expression is deterministic and has no side effects, so it may be evaluated any number of
+        times.
+        """
         return not (self.context.calls_user_functions or is_volatile(expression) or has_effect(expression))
 
     async def inputs_of(self, relation: Relation) -> list[FragmentInput]:
-        """Scans of which rows were picked are read here if they fit."""
+        """Return the inputs for the relation's leaves, in the engine's order.
+
+        Scans that are tiny, or were reduced to selected rows that fit in memory, are read now.
+        """
         found = []
         room = self.held_bytes_max // 2
         for leaf in (node for node in nodes(relation) if isinstance(node, ExchangeInput)):
@@ -109,7 +130,7 @@ class EarlySteps:
         return found
 
     async def rows(self, relation: Relation) -> list[pa.RecordBatch] | None:
-        """What the operators give; None if that is too much to keep."""
+        """Execute the relation and return its batches, or None if the result is too large to keep."""
         if (
             isinstance(relation, ExchangeInput)
             and not (given := self.inputs[relation.phase]).unread
@@ -131,7 +152,10 @@ class EarlySteps:
         return batches
 
     async def of_values(self, expression: Expression, column: Column, values: pa.Array) -> pa.Array | None:
-        """What an expression of one column is for each of these values; None if it fails for one, which no row need have."""
+        """Evaluate a single-column expression for each of ``values``.
+
+        Return None if it fails for any of them: the value may not occur in any row, so the error must not be raised.
+        """
         place, result = self.new_id(), self.new_id()
         columns = OutputColumn(column.id, column.name, column.type), OutputColumn(place, "", INTEGER)
         batch = batch_of(arrow_schema(columns), [values, pa.array(np.arange(len(values), dtype=np.int32))], len(values))
@@ -145,22 +169,24 @@ class EarlySteps:
         return batches[0].column(1) if len(batches) == 1 else await self.workers.compute(_in_order, batches)
 
     async def _read(self, parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+        """Read the blocks' selected rows on worker threads."""
         runs = [parts[start : start + _BLOCKS_AT_ONCE] for start in range(0, len(parts), _BLOCKS_AT_ONCE)]
         return [*itertools.chain(*await self.workers.each(_read_together, runs))]
 
 
 def tried(parts: Sequence[_T]) -> Sequence[_T]:
-    """A few from everywhere."""
+    """Return a few evenly spaced items as a sample."""
     return parts[:: len(parts) // _TRIED + 1]
 
 
 def only_column(expression: Expression) -> Column | None:
-    """The column that the expression names, if it names just one."""
+    """Return the column that the expression refers to, or None unless it refers to exactly one."""
     named = {part.id: part for part in subexpressions(expression) if isinstance(part, Column)}
     return named.popitem()[1] if len(named) == 1 else None
 
 
 def _read_together(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+    """Read the blocks, and concatenate their batches if those are short on average."""
     batches = [part.read() for part in parts]
     return (
         [pa.concat_batches(batches)]
@@ -170,5 +196,6 @@ def _read_together(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
 
 
 def _in_order(batches: Sequence[pa.RecordBatch]) -> pa.Array:
+    """Return the results from batches of (index, result), sorted by index."""
     places, results = pa.concat_batches(batches).columns
     return taken(results, np.argsort(places.to_numpy(), kind="stable"))

@@ -1,11 +1,13 @@
-"""Scans that the text index answers: the MATCHes of a scan, the best rows by score, filters an exact index knows.
+"""Reads scans through the full-text index: MATCH predicates, the top rows by score, and filters that an exact index can
+answer.
 
-In: a scan of the plan and the statement's context. Out: a function from a shard to its batches. Made once per scan, so that
-texts are evaluated and checked once, whatever the number of shards. A module of its own because :mod:`sources` need not know what
-a text index is.
+It turns a scan of the plan into a function from a shard to its batches. That function is built once per scan, so query
+strings are evaluated and checked once, however many shards there are. This keeps knowledge of text indexes out of
+:mod:`sources`.
 
-An exact index has one term per value, so ``=``, ``IN`` and ``LIKE 'abc%'`` may ask it: where the shard's document frequencies
-say that it finds few of the rows. What it finds is filtered again above, so this decides only how much is read.
+An exact index has one term per value, so it can answer ``=``, ``IN`` and ``LIKE 'abc%'``. It is used where the shard's
+document frequencies show that few rows match. The filter is still applied to the rows it finds, so the index only
+affects how much is read.
 """
 
 from __future__ import annotations
@@ -35,11 +37,11 @@ if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
 
 SCORE: Final = "_score"
-#: Rows asked for beyond the best k, so that most searches see at once where the ties end.
+#: Extra rows requested beyond the top k, so that most searches see the end of the ties in one attempt.
 _TIES_EXPECTED: Final = 32
-#: Shorter prefixes are in too many terms to be worth it.
+#: A shorter prefix matches too many terms to be worth an index lookup.
 _PREFIX_MIN: Final = 1
-#: The index is asked if it finds at most one row in so many; below that a scan of a column is as fast.
+#: The index is used if it finds at most one row in this many. Otherwise a column scan is as fast.
 _SELECTIVE: Final = 16
 
 
@@ -48,26 +50,32 @@ Read = Callable[["Shard"], list[pa.RecordBatch]]
 
 @dataclass(frozen=True, slots=True)
 class ScanReader:
-    """``read`` gives a shard's batches; column i of the scan is ``sources[i]`` of them, or true in every row if None.
+    """Describes how to read one scan's rows from a shard.
 
-    ``best``: what ``read`` asks for, if that is a number of best rows: ``Shard.best`` gives them without Arrow.
+    ``read`` returns a shard's batches. Column i of the scan is their column ``sources[i]``, or true in every row if
+    that is None. ``best`` is the request that ``read`` makes, if it asks for the top k rows; ``Shard.best`` can answer
+    it without Arrow.
     """
 
     read: Read
     sources: tuple[str | None, ...]
     best: SearchRequest | None = None
-    #: Whether no text index has a say in a shard: its blocks may be read directly then.
+    #: Returns True if no text index is used for a shard, so that its blocks may be read directly.
     is_plain: Callable[[Shard], bool] = lambda shard: False
-    #: What ``read`` asks for, if the index need only say which rows match: ``Shard.matches`` leaves the reading for later.
+    #: The request that ``read`` makes, if the index only has to say which rows match. ``Shard.matches`` answers it and
+    #: defers reading the rows.
     matched: SearchRequest | None = None
 
 
 def scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange] = ()) -> ScanReader:
-    """How to read the scan's rows. Raises BadRequest for a NULL text, and what a text's evaluation fails with."""
+    """Build the reader for a scan.
+
+    Raise BadRequest if a MATCH string is NULL, or the error from evaluating that string.
+    """
     if scan.matches:
         return _matching(scan, context, tuple(ranges))
     sources = tuple(column.source for column in scan.columns)
-    # A scan without columns still has rows; the cheapest column tells how many.
+    # A scan without columns still has rows. Read the cheapest column to count them.
     names = sources or ("_seq_no",)
     queries = _exact_queries(scan, context)
 
@@ -91,6 +99,7 @@ def scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRa
 
 
 def _matching(scan: Scan, context: StatementContext, ranges: tuple[ColumnRange, ...]) -> ScanReader:
+    """Build the reader for a scan that has MATCH predicates."""
     texts = constant_values([match.text for match in scan.matches], context)
     if None in texts:
         raise BadRequest("cannot use NULL as query term in match predicate")
@@ -105,14 +114,17 @@ def _matching(scan: Scan, context: StatementContext, ranges: tuple[ColumnRange, 
     if scan.best is not None and scan.best.tests_filter:
         return ScanReader(_passing(scan, request, sources, wanted, context), sources)
     best = None if scan.best is None or scan.best.with_ties else _best_request(scan, request, wanted)
-    # Documents are made for a whole block at once, where ``search`` makes them of the rows that it finds.
+    # The deferred path builds documents for a whole block, whereas ``search`` builds them only for matching rows.
     are_stored = not any(source.startswith((SCORE, MATCH_SOURCE_PREFIX, "_doc", "_raw")) for source in request.sources)
     matched = request if scan.best is None and required and are_stored else None
     return ScanReader(_search(scan, request, wanted), sources, best, matched=matched)
 
 
 def _query(match: TextMatch, text: str, context: StatementContext) -> MatchQuery:
-    """With the options and boosts that came as parameters. Raises BadRequest for those that cannot be."""
+    """Build the query for a MATCH, evaluating options and boosts given as parameters.
+
+    Raise BadRequest for invalid ones.
+    """
     columns, options = match.columns, match.options
     if match.late_options:
         values = constant_values([value for _, value in match.late_options], context)
@@ -126,7 +138,7 @@ def _query(match: TextMatch, text: str, context: StatementContext) -> MatchQuery
             column.boost if boost is None else constant_values([boost], context)[0]
             for column, boost in zip(columns, match.late_boosts, strict=True)
         ]
-        # As without a boost.
+        # A NULL boost counts as no boost.
         columns = tuple(
             IndexedSource(column.source, 1.0 if factor is None else factor)
             for column, factor in zip(columns, factors, strict=True)
@@ -137,8 +149,11 @@ def _query(match: TextMatch, text: str, context: StatementContext) -> MatchQuery
 def _request(
     scan: Scan, queries: Mapping[str, MatchQuery], required: Sequence[str], ranges: tuple[ColumnRange, ...]
 ) -> tuple[SearchRequest, tuple[str | None, ...]]:
-    """The request for rows that match all that is required, and the sources of the scan's columns in its answer."""
-    # Required queries come first, so the flags of the others are numbered by their new places.
+    """Build the request for rows that match all ``required`` queries.
+
+    Also return the name of each scan column in its result.
+    """
+    # Required queries come first, so the flag columns of the others are numbered by their new indexes.
     ordered = [*required, *(source for source in queries if source not in required)]
     places = {source: None if i < len(required) else f"{MATCH_SOURCE_PREFIX}{i}" for i, source in enumerate(ordered)}
     sources = tuple(places.get(column.source, column.source) for column in scan.columns)
@@ -152,7 +167,9 @@ def _request(
 
 
 def _search(scan: Scan, request: SearchRequest, wanted: int | None) -> Read:
-    """How to ask a shard for the rows, or for the best of them."""
+    """Return a function that searches a shard for all matching rows, or for the top ``wanted`` if the
+    scan allows that.
+    """
     best = _best_request(scan, request, wanted)
     if best is None or wanted is None or scan.best is None:
         return lambda shard: shard.search(request)
@@ -162,11 +179,11 @@ def _search(scan: Scan, request: SearchRequest, wanted: int | None) -> Read:
 
 
 def _best_request(scan: Scan, request: SearchRequest, wanted: int | None) -> SearchRequest | None:
-    """The request for the best rows only, if these are what the scan wants."""
+    """Return the request limited to the top ``wanted`` rows, or None if the scan needs all matching rows."""
     if scan.best is None or not request.required or wanted is None or not 0 < wanted <= limits.BEST_ROWS_MAX:
-        # A count of zero or below is for the operator above, which knows what to say about it.
+        # A count of zero or less is left to the LIMIT operator, which validates it.
         return None
-    # The rows that statistics would skip do not match either, if the index alone decides.
+    # Ranges are omitted: if the index alone decides, the rows that statistics would skip do not match anyway.
     return SearchRequest(
         queries=request.queries, required=request.required, sources=request.sources, limit=wanted, scored=request.scored
     )
@@ -175,9 +192,10 @@ def _best_request(scan: Scan, request: SearchRequest, wanted: int | None) -> Sea
 def _passing(
     scan: Scan, request: SearchRequest, sources: Sequence[str | None], wanted: int | None, context: StatementContext
 ) -> Read:
-    """How to ask for the best rows that pass the filter: some more of the best than wanted, and if too few of these pass, all.
+    """Return a function that searches a shard for the top rows that also pass the scan's filter.
 
-    Only where many rows match: the filter is tested row by row here.
+    It fetches more top rows than are wanted, and falls back to all matches if too few of them pass. This is only tried
+    where many rows match, because the filter is evaluated row by row here.
     """
     attempt = limits.BEST_FILTERED_ROWS if wanted is None else max(wanted * 16, _TIES_EXPECTED)
     condition = scan.filter
@@ -206,7 +224,7 @@ def _passing(
         try:
             is_enough = sum(map(passes, batches)) >= wanted
         except CrateError:
-            is_enough = False  # Whoever filters the rows meets the error again, or never needs that row.
+            is_enough = False  # The filter operator raises the error again if it needs that row.
         return batches if is_enough else shard.search(request)
 
     return read
@@ -215,9 +233,9 @@ def _passing(
 def _any_of(
     scan: Scan, queries: Mapping[str, MatchQuery], wanted: int | None, ranges: tuple[ColumnRange, ...]
 ) -> ScanReader:
-    """Rows that match one of several: what each finds, one after the other.
+    """Build the reader for an OR of MATCH predicates, which concatenates the results of one search for each.
 
-    A row that an earlier one has found already is made to match none, and the filter drops it.
+    A row that an earlier search already found has all its match flags cleared, so the filter drops the duplicate.
     """
     parts: list[tuple[str, Read, tuple[str | None, ...]]] = []
     for source in scan.any_of:
@@ -245,7 +263,10 @@ def _any_of(
 
 
 def _with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa.RecordBatch]:
-    """The best rows and all that score like the last of them: what else the statement orders by decides among these."""
+    """Return the top ``wanted`` rows, including all that tie with the last one.
+
+    The statement's other sort keys break those ties.
+    """
     asked = wanted + _TIES_EXPECTED
     while asked <= limits.BEST_ROWS_MAX:
         batches = shard.search(replace(best, limit=asked))
@@ -262,7 +283,7 @@ def _with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa.Record
 
 
 def _exact_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
-    """Conjuncts of the filter that an exact index of the table answers."""
+    """Return index queries for the filter's conjuncts that an exact index of the table can answer."""
     if not scan.exact_indexes or scan.filter is None or not is_open(AccessPath.TEXT_INDEX, context.settings):
         return []
     by_source = dict(scan.exact_indexes)
@@ -287,7 +308,10 @@ def _exact_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
 
 
 def _terms(index: str, values: Sequence[Expression], context: StatementContext) -> TermsQuery | None:
-    """None if a value is not a short text that is known now; a NULL in a list matches no row."""
+    """Build an index query for a list of values, or return None unless they are short constant strings.
+
+    NULLs are skipped, because they match no row.
+    """
     if len(values) > limits.INDEXED_TERMS_MAX or any(has_columns(value) for value in values):
         return None
     texts = [text for text in _tried(values, context) if text is not None]
@@ -297,7 +321,9 @@ def _terms(index: str, values: Sequence[Expression], context: StatementContext) 
 
 
 def _prefix(index: str, pattern: Expression, context: StatementContext) -> PrefixQuery | None:
-    """``LIKE 'abc%…'``: rows that begin with what stands before the first wildcard or escape."""
+    """Build an index query for the part of a LIKE pattern before its first wildcard or escape, or return None if there
+    is no usable prefix.
+    """
     if has_columns(pattern):
         return None
     (text,) = _tried([pattern], context)
@@ -308,7 +334,10 @@ def _prefix(index: str, pattern: Expression, context: StatementContext) -> Prefi
 
 
 def _tried(values: Sequence[Expression], context: StatementContext) -> Sequence[Any]:
-    """The values, or NULLs if one cannot be computed: then the filter above fails, if it meets a row."""
+    """Evaluate constant expressions, or return all NULLs if one fails.
+
+    The filter raises the error later if it sees a row.
+    """
     try:
         return constant_values(values, context)
     except CrateError:
@@ -316,5 +345,6 @@ def _tried(values: Sequence[Expression], context: StatementContext) -> Sequence[
 
 
 def _is_term(text: str) -> bool:
-    # Of longer texts the index has the beginning only; the empty text is no token.
+    """Return True if the string is neither empty nor too long to be looked up as a term of an exact index."""
+    # The index holds only a prefix of longer strings, and the empty string is not a token.
     return 0 < len(text) * 4 <= limits.INDEXED_TERM_BYTES_MAX // 2

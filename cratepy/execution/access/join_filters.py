@@ -1,7 +1,8 @@
-"""The keys of one side of a join as a filter of the scans below its other side. Keys are whole numbers, or texts with a dictionary.
+"""Runtime filters: uses the keys of one side of a join to filter the scans below the other side.
 
-A filter may leave rows that find no partner, since the join still runs. It passes only operators whose other rows stay the same
-when those with some values of the key are taken away beneath them.
+Keys are integers, or strings that have a dictionary. A filter may keep rows that have no join partner, because the join
+still runs. It is pushed only through operators whose output for other key values does not change when the rows with
+some key values are removed from their input.
 """
 
 from __future__ import annotations
@@ -35,13 +36,17 @@ from cratepy.model.relations import (
 from cratepy.model.types import TEXT
 from cratepy.storage.operations import ColumnRange
 
-#: Kinds of join that give nothing for a row of their left (right) side that has no partner.
+#: Join kinds that output nothing for an unmatched row of their left (right) side.
 _DROPS_LEFT: Final = frozenset({"inner", "right", "semi"})
 _DROPS_RIGHT: Final = frozenset({"inner", "left", "semi", "anti"})
 
 
 def filtered_columns(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
-    """(id of a key of the one side, number of an input below the other, id of its column that has to equal it)."""
+    """Yield the scan columns that the keys of one side of the join can filter.
+
+    Each item is (id of the key column, number of an input below the other side, id of that input's column that must
+    equal the key). ``by_right`` says that the right side supplies the keys.
+    """
     one, other = (join.right, join.left) if by_right else (join.left, join.right)
     if join.kind in (_DROPS_LEFT if by_right else _DROPS_RIGHT):
         for key, partner in _equal_columns(join, one, other):
@@ -49,6 +54,9 @@ def filtered_columns(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, 
 
 
 def _below(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
+    """Trace key columns down the plan, and yield (input number, column id) for each input that a filter on them can be
+    pushed to.
+    """
     ids = ids & _ids(relation)
     match relation:
         case _ if not ids:
@@ -61,7 +69,7 @@ def _below(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
             passed = [_key_column(item.expression) for item in items if item.id in ids]
             yield from _below(relation.child, {one for one in passed if one is not None})
         case Join(kind=kind, left=left, right=right) if kind in _DROPS_RIGHT:
-            # Without its partner a row of an outer join would stay, with NULLs.
+            # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
             ids = ids if kind == "inner" else ids & _ids(left)
             ids = ids.union(*(pair for pair in _equal_columns(relation, left, right) if ids.intersection(pair)))
             yield from _below(left, ids)
@@ -69,6 +77,7 @@ def _below(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
 
 
 def _equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple[int, int]]:
+    """Yield the pairs of column ids, from ``one`` and from ``other``, that the join condition requires to be equal."""
     for part in conjuncts(join.condition):
         if isinstance(part, Call) and part.function == "op_=":
             for first, second in itertools.permutations(map(_key_column, part.arguments)):
@@ -77,6 +86,9 @@ def _equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple
 
 
 def _key_column(expression: Expression) -> int | None:
+    """Return the id of the integer or text column that the expression is, looking through a safe integer
+    cast, or None.
+    """
     if (
         isinstance(expression, Cast)
         and expression.type.is_integer
@@ -99,7 +111,7 @@ def _ids(relation: Relation) -> set[int]:
 def partner_test(
     keys: Sequence[pa.Array], parts: Sequence[BlockRows], column: ScanColumn, *, is_forced: bool
 ) -> Test | None:
-    """Which rows of the parts have one of the keys; None if that cannot be told quickly."""
+    """Build a test for which rows of the blocks have one of the join keys. Return None if there is no fast test."""
     if column.type != TEXT:
         return partial(_IntegerKeys(keys).found_in, parts, column.source)
     dictionary = scan_dictionary(parts, column.source, is_forced=is_forced)
@@ -111,12 +123,14 @@ def partner_test(
 
 
 class _IntegerKeys:
+    """A set of integer join keys: a lookup table if their range is small, otherwise a sorted array."""
+
     def __init__(self, keys: Sequence[pa.Array]) -> None:
         self._keys = np.concatenate([np.empty(0, np.int64), *(array.drop_null().to_numpy() for array in keys)])
         self._bounds = (int(self._keys.min()), int(self._keys.max())) if len(self._keys) else (0, 0)
         least, most = self._bounds
         self._table: np.ndarray | None = None
-        # The ends of the table stand for all numbers beyond them.
+        # The first and last entries of the table stand for all numbers outside its range.
         self._first = 0 if least > 0 and most < limits.JOIN_FILTER_SPAN_MAX else max(least - 1, -(2**63))
         if most - least < limits.JOIN_FILTER_SPAN_MAX:
             self._table = np.zeros(most - self._first + 2, bool)
@@ -125,6 +139,7 @@ class _IntegerKeys:
             self._keys.sort()
 
     def found_in(self, parts: Sequence[BlockRows], source: str, place: int) -> np.ndarray:
+        """Return a mask of the rows of one block whose column value is one of the keys."""
         part = parts[place]
         if not len(self._keys) or not part.may_match(ColumnRange(source, *self._bounds)):
             return np.zeros(part.row_count, bool)

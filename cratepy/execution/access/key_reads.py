@@ -1,8 +1,8 @@
-"""Answers queries of rows by their keys, and finds the rows that an UPDATE or DELETE names by key.
+"""Answers primary key lookups, and finds the rows that an UPDATE or DELETE selects by key.
 
-In: a :class:`QueryPlan` whose leaf is a :class:`KeyRead`. Out: its rows as SQL values, after the operators above the leaf. For
-shards of this node nothing is waited for, so most of these answers take microseconds on the event loop. Reads by key are
-real-time: they see every acknowledged write, refreshed or not, because the primaries are asked.
+It takes a :class:`QueryPlan` whose leaf is a :class:`KeyRead`, reads the rows, applies the operators above the leaf,
+and returns SQL values. Reading a local shard does not wait, so most lookups take microseconds on the event loop.
+Lookups are real-time: they go to the primaries and see every acknowledged write, refreshed or not.
 """
 
 from __future__ import annotations
@@ -34,40 +34,44 @@ from cratepy.model.subcolumns import known_key_part
 from cratepy.records import dataclass
 from cratepy.storage.store import ShardStore
 
-#: Types of key values whose text is the id.
+#: Types of key values whose string form is the row id.
 _ID_TYPES: Final = frozenset({int, str, type(None)})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Prepared:
-    """A plan against one version of its table. ``plan`` is held so that its identity stays its own."""
+    """A key lookup plan prepared for one version of its table.
+
+    It references ``plan`` so that ``id(plan)`` is not reused.
+    """
 
     plan: QueryPlan
     leaf: KeyRead
-    #: The operators above the leaf, and it; None if there are none, and no filter.
+    #: The leaf with the operators above it, or None if there are no such operators and no filter.
     relation: Relation | None
     definition: TableDefinition
     sources: tuple[str, ...]
     routing_position: int | None
     shard_of: Callable[[str], int]
-    #: All expressions of all keys.
+    #: The expressions of all keys, flattened.
     parts: tuple[Expression, ...]
-    #: One key of one part, whose text is the id and the routing.
+    #: True if there is one single-column key, whose string form is both the id and the routing value.
     is_single: bool
-    #: ``WHERE _id = x`` in a table that routes by another column, or has partitions and no key: the id does not tell the shard.
+    #: True if the id does not determine the shard: ``WHERE _id = x`` on a table that is routed by another column, or
+    #: that is partitioned and has no primary key.
     asks_all_shards: bool
 
 
 @dataclass(frozen=True, slots=True)
 class _Keys:
-    """Ids to read, and the shard of each."""
+    """The row ids to read, and the shard of each."""
 
     ids: list[str]
     shards: list[int]
 
 
 class BegunRead:
-    """A row by its key on its way from another node."""
+    """A single-row key lookup that was sent to another node and awaits its reply."""
 
     __slots__ = ("_finish", "_reply")
 
@@ -76,9 +80,10 @@ class BegunRead:
         self._finish = finish
 
     def when_done(self, done: Callable[[list[Row] | None], None]) -> None:
-        """Call ``done`` on the event loop, perhaps at once, with the answer; None: run the statement in a task.
+        """Call ``done`` with the rows on the event loop, immediately if the reply has already arrived.
 
-        Whatever went wrong is for the task to find again: it waits for a newer routing, and tells why there is no answer.
+        On any failure ``done`` receives None, and the caller must run the statement in a task. That task meets the
+        failure again, and waits for newer routing or reports the error.
         """
 
         def arrive(reply: ShardRows, error: BaseException | None) -> None:
@@ -94,7 +99,7 @@ class BegunRead:
 
 
 class KeyReads:
-    """Reads rows by key; what a plan needs is worked out once."""
+    """Executes key lookups, and caches the preparation of each plan."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore, engine: Engine, workers: Workers) -> None:
         self._cluster = cluster
@@ -104,21 +109,24 @@ class KeyReads:
         self._prepared: OrderedDict[int, _Prepared] = OrderedDict()
 
     def register(self) -> None:
-        """Answer other nodes' reads."""
+        """Register the transport handler for other nodes' key lookups."""
         self._reader.register()
 
     def read_nowait(self, plan: QueryPlan, context: StatementContext) -> list[Row] | None:
-        """The rows, if all their shards are on this node, they are few, and durable; None if not, then ask :meth:`read`."""
+        """Return the rows without waiting, if they are few, durable and all on this node.
+
+        Otherwise return None; use :meth:`read`.
+        """
         prepared = self._prepare(plan)
         text = self._one_id(prepared, context)
-        if text is not None:  # one key that is its own routing: nearly every read
+        if text is not None:  # one key that is also the routing value: nearly every read
             found = self._reader.read_now(prepared.definition, prepared.shard_of(text), (text,), prepared.sources)
             if found is None:
                 return None
             rows = [] if found[0] is None else [found[0]]
             return rows if prepared.relation is None else self._operated(prepared, rows, context)
         if _count_at_least(prepared, context) > limits.GET_INLINE_KEYS:
-            return None  # more than the event loop has time for
+            return None  # too much work for the event loop
         keys = self._keys(prepared, context)
         ids, shards = keys.ids, keys.shards
         if len(ids) == 1:
@@ -141,7 +149,7 @@ class KeyReads:
         return rows if prepared.relation is None else self._operated(prepared, rows, context)
 
     def begin(self, plan: QueryPlan, context: StatementContext) -> BegunRead | None:
-        """Ask another node for a row by its key, without a task that waits; None: nobody was asked."""
+        """Send a single-key lookup to another node without using a task. Return None if no request was sent."""
         prepared = self._prepare(plan)
         text = self._one_id(prepared, context)
         if text is None:
@@ -157,22 +165,26 @@ class KeyReads:
         return BegunRead(reply, finish)
 
     def _operated(self, prepared: _Prepared, rows: list[Row], context: StatementContext) -> list[Row] | None:
+        """Apply the plan's operators to the rows in Python, or return None if the row executor cannot run them."""
         assert prepared.relation is not None
         return few_rows(prepared.relation, (RowInput(output_columns(prepared.leaf), rows),), context)
 
     async def read(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
-        """The rows in the order of the keys, unless the plan sorts them; a key that finds nothing gives no row."""
+        """Return the plan's rows, in key order unless the plan sorts them. A key without a row is skipped."""
         prepared = self._prepare(plan)
         return await self._read(prepared, self._keys(prepared, context), context, for_change=False)
 
     async def find(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
-        """:meth:`read` for who changes the rows: those it gives may not be durable yet, see :meth:`RowReader.read`."""
+        """Read rows by key for an UPDATE or DELETE.
+
+        The returned rows may not be durable yet; see :meth:`RowReader.read`.
+        """
         prepared = self._prepare(plan)
         keys = self._keys(prepared, context)
         try:
             rows = await self._read(prepared, keys, context, for_change=True)
         except Exception:
-            # It may tell of a value.
+            # The error message may reveal a value that is not durable yet.
             await self._reader.settle(prepared.definition, keys.ids, keys.shards)
             raise
         if len(rows) < len(keys.ids):
@@ -185,7 +197,7 @@ class KeyReads:
         found = await self._reader.read(
             prepared.definition, keys.ids, keys.shards, prepared.sources, for_change=for_change
         )
-        # By id: after a resize every former shard that was asked for a row answers with it.
+        # Deduplicate by id: after a resize, every former shard that was asked for a row returns it.
         rows = list({key: row for key, row in zip(keys.ids, found, strict=True) if row is not None}.values())
         relation = prepared.relation
         if relation is None:
@@ -202,7 +214,10 @@ class KeyReads:
         return ran.as_rows(output_columns(relation))
 
     def one_id(self, plan: QueryPlan, context: StatementContext) -> str | None:
-        """The id that a plan of one key of one part means, if its text is that of a number or text; else None."""
+        """Return the row id that the plan looks up, if it has one single-column key that is an integer or string.
+
+        Otherwise return None.
+        """
         return self._one_id(self._prepare(plan), context)
 
     @staticmethod
@@ -215,7 +230,10 @@ class KeyReads:
     def keys_of_rows(
         self, plan: QueryPlan, context: StatementContext, rows: Sequence[Sequence[Any]]
     ) -> tuple[list[str], list[int]]:
-        """Per row of parameters the id and shard that a plan of one key means; the id of no row if the key has a NULL."""
+        """Return the row id and shard that a single-key plan selects for each row of bulk parameters.
+
+        A key that contains NULL gets the empty id, which matches no row.
+        """
         prepared = self._prepare(plan)
         part = prepared.parts[0]
         if prepared.is_single and isinstance(part, Parameter):
@@ -232,6 +250,7 @@ class KeyReads:
         return [key.ids[0] if key.ids else "" for key in keys], [key.shards[0] if key.shards else 0 for key in keys]
 
     def _prepare(self, plan: QueryPlan) -> _Prepared:
+        """Return the cached preparation of the plan, rebuilding it if the table's definition has changed."""
         known = self._prepared.get(id(plan))
         tables = self._cluster.state.tables
         if known is not None and known.plan is plan:
@@ -249,7 +268,7 @@ class KeyReads:
         return prepared
 
     def _keys(self, prepared: _Prepared, context: StatementContext) -> _Keys:
-        """The ids to read and their shards; keys with a NULL are left out, equal ones are one."""
+        """Evaluate the plan's keys into row ids and their shards, skipping duplicates and keys that contain NULL."""
         leaf, definition = prepared.leaf, prepared.definition
         values = values_of(prepared.parts, context) if leaf.key_list is None else _listed_values(leaf.key_list, context)
         width = len(leaf.keys[0]) if leaf.keys and leaf.key_list is None else 1
@@ -270,7 +289,7 @@ class KeyReads:
 
 
 def _routings(prepared: _Prepared, keys: list[list[Any]]) -> dict[str, str]:
-    """The routing texts of keys by their ids."""
+    """Map the row id of each key to its routing string, skipping keys that contain NULL."""
     definition, position = prepared.definition, prepared.routing_position
     part = None if position is None else known_key_part(definition, definition.primary_key[position])
     routings = {}
@@ -307,7 +326,7 @@ def _prepared(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition) -> _P
 
 
 def _count_at_least(prepared: _Prepared, context: StatementContext) -> int:
-    """How many keys there are, as far as it is known without computing one."""
+    """Return a lower bound on the number of key values, without evaluating any."""
     key_list = prepared.leaf.key_list
     if isinstance(key_list, Parameter):
         given = context.parameters[key_list.index]
@@ -316,7 +335,7 @@ def _count_at_least(prepared: _Prepared, context: StatementContext) -> int:
 
 
 def _listed_values(key_list: Expression, context: StatementContext) -> list[Any]:
-    """The elements of the array; none if it is NULL."""
+    """Evaluate an array of keys and return its elements, or an empty list if it is NULL."""
     element = key_list.type.element
     assert element is not None
     if isinstance(key_list, Parameter):

@@ -1,7 +1,8 @@
-"""ORDER BY with LIMIT, and a filter of wide rows, run over their own columns and the rows' numbers; other columns are read of the rows that remain.
+"""Late materialization for ORDER BY with LIMIT, and for filters on wide rows.
 
-Where several nodes look for the first rows of one order, they tell each other the keys of their candidates, so that only the winners of all are
-read and sent. (Late materialization: Abadi and others, "Materialization Strategies in a Column-Oriented DBMS", 2007.)
+The operator first runs over only the columns it needs, plus row numbers. The other columns are then read for the rows
+that remain. In a distributed top-k the nodes exchange the sort keys of their candidates, so that only the rows of the
+global result are read and sent. (Abadi and others, "Materialization Strategies in a Column-Oriented DBMS", 2007.)
 """
 
 from __future__ import annotations
@@ -37,26 +38,28 @@ from cratepy.model.relations import (
 )
 from cratepy.model.types import BIGINT
 
-#: A step of its own for a filter pays if it spares so many columns.
+#: Running a filter separately is worthwhile if it avoids reading at least this many columns.
 _WIDE_COLUMNS: Final = 8
-#: Bits of a row's number that count the blocks of one node; the node's place stands above them.
+#: The bits of a row number that count one node's blocks. The node's index is stored above them.
 _BLOCK_BITS: Final = 32
 
 _Candidate = BlockRows | UnsearchedRows
 
 
 class Rivals(Protocol):
-    """The other nodes that look for the first rows of the same order."""
+    """The peer nodes that compute the same distributed top-k."""
 
-    #: Of this node among all.
+    #: The index of this node among all participating nodes.
     place: int
 
     async def compare(self, keys: pa.RecordBatch) -> list[pa.RecordBatch]:
-        """Give them the keys of this node's candidates, and take theirs; once."""
+        """Send the sort keys of this node's candidates to the peers, and return theirs. Call this only once."""
 
 
 async def keep_filtered(step: Filter, leaf: ExchangeInput, steps: EarlySteps) -> None:
-    """Leave those rows of the leaf that pass the filter above it, if that pays."""
+    """Reduce the leaf's input to the rows that pass the filter above it, if the rows are wide and the filter is
+    selective.
+    """
     is_wide = steps.is_forced or len(leaf.columns) - len(named_columns(step)) >= _WIDE_COLUMNS
     parts = steps.parts(leaf.phase)
     if is_wide and parts and _may_run_twice(step, steps) and not may_fail(step.predicate):
@@ -65,7 +68,10 @@ async def keep_filtered(step: Filter, leaf: ExchangeInput, steps: EarlySteps) ->
 
 
 async def keep_top(limit: Limit, leaf: ExchangeInput, steps: EarlySteps, rivals: Rivals | None) -> None:
-    """Leave those rows of the leaf that may be within the limit; a sort and perhaps a filter stand between the two."""
+    """Reduce the leaf's input to the rows that may be within the limit.
+
+    A sort, and optionally a filter, lie between the two.
+    """
     assert isinstance(limit.child, Sort)
     count = limit_end(limit, steps.context) or 0
     candidates: Sequence[_Candidate] = steps.parts(leaf.phase) or steps.unsearched(leaf.phase)
@@ -83,7 +89,10 @@ async def keep_top(limit: Limit, leaf: ExchangeInput, steps: EarlySteps, rivals:
 async def _contenders(
     step: Limit, key: SortKey, count: int, parts: Sequence[_Candidate], steps: EarlySteps
 ) -> list[BlockRows]:
-    """Blocks are ranked in the order of their best values, until the next cannot beat the last of the winners so far."""
+    """Return the blocks that may contain top-k rows.
+
+    Blocks are processed in the order of their best value, until the next one cannot beat the k-th row found so far.
+    """
     column = key.expression
     if not has_bounds(key):
         return await steps.searched(parts)
@@ -94,7 +103,7 @@ async def _contenders(
 
     rest = await steps.workers.compute(lambda: sorted(parts, key=best))
     winners, at_once = list[BlockRows](), 4
-    # A round costs as much as reading some dozen blocks, and less than searching one.
+    # A round costs as much as reading a few dozen blocks, and less than a full-text search of one block.
     is_patient = steps.is_forced or isinstance(parts[0], UnsearchedRows)
     while len(rest) > at_once and (at_once < len(parts) // 4 or is_patient):
         winners, rest = winners + await steps.searched(rest[:at_once]), rest[at_once:]
@@ -112,11 +121,14 @@ async def _contenders(
 async def _winners_of_all(
     keys: tuple[SortKey, ...], count: int, parts: Sequence[BlockRows], steps: EarlySteps, rivals: Rivals
 ) -> Sequence[BlockRows]:
-    """Those of the rows that are among the first of all nodes. Their numbers decide ties, in the same way on every node."""
+    """Exchange sort keys with the peer nodes, and return this node's rows that are in the global top ``count``.
+
+    Row numbers break ties, identically on every node.
+    """
     first = rivals.place << _BLOCK_BITS
     columns, narrow = _numbered(parts, named_columns(Sort(ExchangeInput(0, ()), keys)), steps, first)
     own = await steps.workers.compute(lambda: pa.concat_batches([part.read() for part in narrow]))
-    # The column of the numbers may have another id there.
+    # The row number column may have another id on other nodes.
     others = [batch.rename_columns(own.schema.names) for batch in await rivals.compare(own)]
     ordered = Sort(steps.leaf(FragmentInput(columns, [[own, *others]])), (*keys, SortKey(column_of(columns[-1]))))
     batches = await steps.rows(Project(Limit(ordered, Literal(count, BIGINT)), passing(columns[-1:])))
@@ -124,12 +136,16 @@ async def _winners_of_all(
 
 
 def _may_run_twice(step: Relation, steps: EarlySteps) -> bool:
+    """Return True if late materialization is enabled and the operators' expressions are safe to evaluate twice."""
     expressions = (one for node in nodes(step) for one in expressions_of(node))
     return is_open(AccessPath.LATE_READING, steps.context.settings) and all(map(steps.is_repeatable, expressions))
 
 
 async def _chosen(step: Relation, parts: Sequence[BlockRows], steps: EarlySteps) -> Sequence[BlockRows]:
-    """The rows of the parts that the operators give; all, if those are too many."""
+    """Run the operators over only the columns they need, and return the rows of the blocks that they output.
+
+    Return the blocks unchanged if the output is too large to keep.
+    """
     columns, narrow = _numbered(parts, named_columns(step), steps)
     batches = await steps.rows(
         Project(_over(step, steps.leaf(FragmentInput(columns, [], narrow))), passing(columns[-1:]))
@@ -140,7 +156,10 @@ async def _chosen(step: Relation, parts: Sequence[BlockRows], steps: EarlySteps)
 def _numbered(
     parts: Sequence[BlockRows], named: set[int], steps: EarlySteps, first: int = 0
 ) -> tuple[tuple[OutputColumn, ...], list[BlockRows]]:
-    """The parts with these columns only, and with the rows' numbers behind them; the parts count from ``first``."""
+    """Restrict the blocks to the ``named`` columns and append a row number column.
+
+    Return the columns and the blocks, numbered from ``first``.
+    """
     scanned = (*(c for c in parts[0].columns if c.id in named), ScanColumn(steps.new_id(), "", BIGINT, ROW_NUMBER))
     columns = tuple(OutputColumn(c.id, c.name, c.type) for c in scanned)
     schema = arrow_schema(columns)
@@ -148,7 +167,7 @@ def _numbered(
 
 
 def _by_numbers(parts: Sequence[BlockRows], batches: Sequence[pa.RecordBatch], first: int = 0) -> list[BlockRows]:
-    """Numbers of other parts are passed over."""
+    """Return the rows of the blocks whose row numbers appear in ``batches``. Numbers of other blocks are ignored."""
     numbers = np.concatenate([np.empty(0, np.int64), *(batch.column(0).to_numpy() for batch in batches)])
     numbers -= first << PLACE_BITS
     numbers = np.sort(numbers[(numbers >= 0) & (numbers < len(parts) << PLACE_BITS)])
@@ -157,4 +176,5 @@ def _by_numbers(parts: Sequence[BlockRows], batches: Sequence[pa.RecordBatch], f
 
 
 def _over(step: Relation, leaf: ExchangeInput) -> Relation:
+    """Return a chain of single-input operators with its leaf replaced by ``leaf``."""
     return leaf if isinstance(step, ExchangeInput) else with_children(step, [_over(children(step)[0], leaf)])

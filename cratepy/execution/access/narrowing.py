@@ -1,12 +1,14 @@
-"""Before a fragment runs: finds out which rows of its large scans it needs, so that only those are read.
+"""Scan reduction: before a fragment runs, determines which rows of its large scans it needs, so that only those are
+read.
 
-* Filters are tested on codes (:mod:`code_filters`), and texts are grouped by them (:mod:`code_groups`).
-* ``min`` and ``max`` of a table need the blocks with the best bounds only (:mod:`block_ranks`).
-* Groups that the statement has twice are computed once.
-* The smaller side of a join runs first and is kept; its keys filter the scans of the other (:mod:`join_filters`).
-* ORDER BY with LIMIT, and a filter of wide rows, run over their own columns and the rows' numbers (:mod:`late_reading`).
+- Filters are evaluated on dictionary codes (:mod:`code_filters`), and strings are grouped by their codes
+  (:mod:`code_groups`).
+- ``min`` and ``max`` over a table read only the blocks with the best statistics (:mod:`block_ranks`).
+- An aggregation that occurs twice in the statement is computed once.
+- The smaller side of a join runs first and is kept. Its keys filter the scans of the other side (:mod:`join_filters`).
+- ORDER BY with LIMIT, and filters on wide rows, use late materialization (:mod:`late_reading`).
 
-Each step is a small fragment of the same engine (:mod:`early_steps`).
+Each step runs as a small fragment in the same engine (:mod:`early_steps`).
 """
 
 from __future__ import annotations
@@ -61,9 +63,9 @@ from cratepy.model.relations import (
 )
 from cratepy.model.types import TEXT
 
-#: The engine takes longer to plan so many expressions than Python to compute them for one row.
+#: From this many expressions on, the engine takes longer to plan them than Python takes to evaluate them for one row.
 _MANY_EXPRESSIONS: Final = 8
-#: What an entry of the cache costs beside its rows.
+#: The memory overhead of a cache entry, in addition to its rows.
 _NOTE_BYTES: Final = 1_024
 
 
@@ -76,7 +78,7 @@ async def narrowed(
     workers: Workers,
     rivals: Rivals | None = None,
 ) -> tuple[Relation, Sequence[FragmentInput]]:
-    """A fragment with the same answer."""
+    """Return an equivalent fragment and inputs that read fewer rows and columns."""
     if not any(given.unread for given in inputs) or has_repeated_part(relation):
         return relation, inputs
     steps = EarlySteps(context, engine, workers, first_id=largest_id(relation) + 1)
@@ -85,18 +87,20 @@ async def narrowed(
 
 
 class _Narrowing:
+    """Applies the scan reduction steps to one fragment."""
+
     def __init__(self, steps: EarlySteps, rivals: Rivals | None) -> None:
         self._steps, self._context, self._rivals = steps, steps.context, rivals
-        #: Numbers of the inputs of which rows were picked.
+        #: The numbers of the inputs that have been filtered.
         self._filtered: set[int] = set()
 
     async def whole(self, relation: Relation, inputs: Sequence[FragmentInput]) -> Relation:
-        """After all steps, over numbered inputs."""
+        """Apply all reduction steps. The leaves of the returned relation refer to numbered inputs."""
         relation = await self.numbered(relation, iter(inputs))
         relation = await self.narrowed(self.without_unused(relation, _used_columns(relation)))
         match relation:
             case Project(Aggregation(keys=()) as total, items) if len(items) >= _MANY_EXPRESSIONS:
-                # As a fragment of its own, the one row goes to Python.
+                # Run the aggregation as its own fragment, so that its single row is projected in Python.
                 if is_open(AccessPath.FEW_ROWS, self._context.settings) and (row := await self._steps.rows(total)):
                     relation = Project(self._steps.leaf(FragmentInput(output_columns(total), [row])), items)
                     if answer := await self._steps.rows(relation):
@@ -104,7 +108,10 @@ class _Narrowing:
         return relation
 
     async def numbered(self, relation: Relation, inputs: Iterator[FragmentInput], *, is_cut: bool = False) -> Relation:
-        """Over numbered inputs, with filters tested on codes; not where a limit will have enough after a few blocks."""
+        """Replace the relation's leaves with numbered inputs, and apply scan filters to dictionary codes.
+
+        ``is_under_limit`` skips the filtering, because a limit above will have enough rows after a few blocks.
+        """
         if isinstance(relation, Aggregation) and relation.shared:
             return await self._shared(relation, [next(inputs) for _ in leaves(relation)])
         if not isinstance(relation, Scan | SystemScan | ExchangeInput):
@@ -122,12 +129,17 @@ class _Narrowing:
         step = Filter(leaf, relation.filter)
         if is_cut or not self._steps.takes(AccessPath.CODE_FILTERS, leaf):
             return step
-        assert isinstance(relation, Scan), "it has blocks"
+        assert isinstance(relation, Scan), "only a table scan has blocks"
         self._filtered.add(leaf.phase)
         return await filtered_by_codes(step, column_ranges(relation, self._context), self._steps)
 
     async def _shared(self, groups: Aggregation, inputs: Sequence[FragmentInput]) -> Relation:
-        """Groups that the statement has several times. They are kept in the cache of columns, for this statement alone."""
+        """Return a leaf with the result of an aggregation that occurs several times in the statement, computing it on
+        first use.
+
+        The result is kept in the column cache, for this statement only. If it cannot be kept, return the aggregation
+        itself.
+        """
         plain, context = msgspec.structs.replace(groups, shared=0), self._context
         block = next((part.block for given in inputs for part in given.unread if isinstance(part, BlockRows)), None)
         if block is not None and is_open(AccessPath.SHARED_GROUPS, context.settings):
@@ -143,13 +155,15 @@ class _Narrowing:
         return await self.numbered(plain, iter(inputs))
 
     def without_unused(self, relation: Relation, used: set[int]) -> Relation:
-        """Without the columns that only conditions named which are decided now."""
+        """Remove scan columns that are not in ``used``, such as those needed only by conditions that were already
+        applied.
+        """
         if not isinstance(relation, ExchangeInput):
             return with_children(relation, [self.without_unused(child, used) for child in children(relation)])
         parts = self._steps.parts(relation.phase)
         if not parts or all(column.id in used for column in relation.columns):
             return relation
-        # The engine knows no rows without columns; the narrowest will do.
+        # The engine cannot represent rows without columns, so keep a narrow one.
         ids = used.intersection(c.id for c in relation.columns) or {
             min(relation.columns, key=lambda c: c.type == TEXT).id
         }
@@ -161,13 +175,14 @@ class _Narrowing:
         return ExchangeInput(relation.phase, columns)
 
     async def narrowed(self, relation: Relation) -> Relation:
+        """Apply runtime filters, late materialization, min/max pruning and grouping by codes to the relation."""
         match relation:
             case Join():
                 return await self._join(relation)
             case Limit(Sort(ExchangeInput() as leaf) | Sort(Filter(ExchangeInput() as leaf))):
                 await keep_top(relation, leaf, self._steps, self._rivals)
             case Limit(Filter(ExchangeInput())):
-                return relation  # It ends by itself, when it has enough.
+                return relation  # The limit stops the scan when it has enough rows.
             case Filter(ExchangeInput() as leaf):
                 await keep_filtered(relation, leaf, self._steps)
             case Aggregation(ExchangeInput() as leaf) if orders := orders_of_extremes(relation):
@@ -185,6 +200,10 @@ class _Narrowing:
     # --- joins ---
 
     async def _join(self, join: Join) -> Relation:
+        """Reduce both sides of a join.
+
+        If worthwhile, run the build side first and filter the probe side's scans by its keys.
+        """
         sides, built = [join.left, join.right], int(join.builds_right)
         sides[built] = await self.narrowed(sides[built])
         targets = [one for one in filtered_columns(join, by_right=join.builds_right) if self._steps.parts(one[1])]
@@ -203,10 +222,11 @@ class _Narrowing:
         return with_children(join, sides)
 
     def _promises(self, join: Join, side: Relation, targets: Sequence[int]) -> bool:
-        """Whether the side is small, lacks rows that the other may refer to, and leaving those out saves more than it costs.
+        """Return True if a runtime filter from ``side`` is likely to save more than it costs.
 
-        The engine finds partners as fast as a filter does. So it pays where rows are grouped before the join, or have to be decoded, or
-        where the join is checked for a stop after every batch.
+        The side must be small and lack rows that the other side may refer to. The engine's join finds partners as fast
+        as the filter does, so the filter helps only where rows are grouped before the join, have to be decoded, or
+        where the join checks for cancellation after every batch.
         """
         if self._steps.is_forced or join.likely_rows is None or min(join.likely_rows) > limits.EARLY_ROWS_MAX:
             return self._steps.is_forced
@@ -223,9 +243,11 @@ class _Narrowing:
         return not join.follows_key or any(number in grouped or self._steps.is_large(number) for number in targets)
 
     def _leaves_rows_out(self, step: Relation) -> bool:
+        """Return True if the operator is a filter, a limit, or an input that has been filtered."""
         return isinstance(step, Filter | Limit) or (isinstance(step, ExchangeInput) and step.phase in self._filtered)
 
     async def _keep_partners(self, keys: Sequence[pa.Array], number: int, column_id: int) -> None:
+        """Reduce input ``number`` to the rows whose column value is among the join keys, if that is selective."""
         if parts := self._steps.parts(number):
             column = next(column for column in parts[0].columns if column.id == column_id)
             test = await self._steps.workers.compute(
@@ -236,6 +258,8 @@ class _Narrowing:
 
 
 def _used_columns(relation: Relation) -> set[int]:
-    """Those that are named, given out, or taken by their places."""
+    """Return the ids of the columns that expressions refer to, that the relation outputs, or that a set operation uses
+    by position.
+    """
     branches = [child for node in nodes(relation) if isinstance(node, SetOperation) for child in node.children]
     return named_columns(relation) | {column.id for one in (relation, *branches) for column in output_columns(one)}

@@ -1,6 +1,8 @@
-"""Scans with ``knn_match``: in each shard the k nearest of the rows that pass the table's other conditions.
+"""Reads scans with ``knn_match``: in each shard, finds the k nearest rows among those that pass the table's other
+conditions.
 
-A knn_match that stands alone gives just its rows. Below OR or beside MATCH the scan is read without it, and its rows are marked among those.
+A ``knn_match`` on its own returns just those rows. Below an OR, or combined with MATCH, the scan is read without it and
+the nearest rows are flagged in the result.
 """
 
 from __future__ import annotations
@@ -33,12 +35,15 @@ from cratepy.storage.vectors import nearest
 
 
 def nearest_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange], engine: Engine) -> ScanReader:
+    """Build the reader for a scan that has a ``knn_match`` predicate."""
     search = _Search(scan, context, ranges, engine)
     is_alone = len(scan.matches) == 1 and scan.matches[0].is_required
     return ScanReader(search.alone if is_alone else search.marked, tuple(column.source for column in scan.columns))
 
 
 class _Search:
+    """The k-nearest-neighbour search of one scan."""
+
     def __init__(self, scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange], engine: Engine) -> None:
         self._scan, self._context, self._ranges, self._engine = scan, context, ranges, engine
         self._stored = {c.id: c.source for c in scan.columns if not c.source.startswith((MATCH_SOURCE_PREFIX, SCORE))}
@@ -46,11 +51,15 @@ class _Search:
         self._condition = conjunction(own) if own else None
 
     def alone(self, shard: Shard) -> list[pa.RecordBatch]:
+        """Return only the shard's nearest rows, for a scan whose sole match predicate is a required ``knn_match``."""
         (match,) = self._scan.matches
         found = self._found(shard, match, list(self._stored.values()))
         return [pa.concat_batches(found)] if found else []
 
     def marked(self, shard: Shard) -> list[pa.RecordBatch]:
+        """Read the shard's rows without the ``knn_match`` predicates, then flag the nearest rows and add to their
+        scores.
+        """
         scan = self._scan
         near = {match.source: match for match in scan.matches if match.kind == NEAREST}
         texts = tuple(match for match in scan.matches if match.kind != NEAREST)
@@ -83,7 +92,7 @@ class _Search:
         return batches
 
     def _found(self, shard: Shard, match: TextMatch, sources: Sequence[str]) -> list[pa.RecordBatch]:
-        """These columns of the nearest rows, the match's own, and their scores."""
+        """Search the shard and return the nearest rows with the ``sources`` columns, the match flag and the score."""
         vector, count = constant_values([match.text, match.late_options[0][1]], self._context)
         if count is None or not 0 < count <= limits.NEAREST_ROWS_MAX:
             raise BadRequest(f"knn_match finds 1 to {limits.NEAREST_ROWS_MAX} neighbours, not {count}")
@@ -104,6 +113,9 @@ class _Search:
         return batches
 
     def _allowed(self, block: LiveBlock) -> np.ndarray | None:
+        """Return a mask of the block's rows that pass the scan's other conditions, or None if there are no such
+        conditions.
+        """
         if self._condition is None or not (ids := _ids(self._condition)):
             return None
         batch = pa.record_batch({f"c{one}": block.column(self._stored[one]) for one in ids})
@@ -112,7 +124,7 @@ class _Search:
 
 
 def _similarities(ids: pa.Array, found: Sequence[pa.RecordBatch]) -> pa.Array:
-    """NULL for the rows that were not found."""
+    """Return the similarity score for each row id, or NULL for a row that is not among the nearest."""
     if not found:
         return pa.nulls(len(ids), pa.float32())
     rows = pa.concat_batches(found)

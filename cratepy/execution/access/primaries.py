@@ -1,8 +1,8 @@
-"""The primary on this node that another node writes to or reads by key.
+"""Finds the local primary that another node's write or key lookup is addressed to.
 
-In: which copy the other node takes for the primary. Out: the open shard, if it is that. The other node may have applied the state that
-makes it one a moment earlier than this one, which has opened the copy and does not know yet which others are complete: a write would be
-acknowledged that they lack. So that state is waited for.
+The request names the shard copy that the sender believes to be the primary. The sender may have applied the cluster
+state that makes it the primary slightly before this node. This node has then opened the copy but does not yet know
+which replicas are in sync, and could acknowledge a write that they lack. The request therefore waits for that state.
 """
 
 from __future__ import annotations
@@ -22,7 +22,11 @@ if TYPE_CHECKING:
 def primary_now(
     cluster: ClusterService, store: ShardStore, table_uuid: str, shard: int, allocation_id: str
 ) -> Shard | None:
-    """The open copy with this allocation id, if the state applied here calls it the primary; see :func:`started_primary`."""
+    """Return the open shard copy with this allocation id if the applied cluster state lists it as the primary, or else
+    None.
+
+    :func:`wait_for_primary` also waits for a copy that is about to start.
+    """
     copy = store.shard(table_uuid, shard)
     table = cluster.state.tables.get(table_uuid)
     primary = None if table is None else table.routing[shard].primary
@@ -31,9 +35,10 @@ def primary_now(
 
 
 def may_decide_writes(cluster: ClusterService, copy: Shard) -> bool:
-    """Return False if a replica of this primary may have been promoted, because the node has no lease. Any thread.
+    """Return False if a replica of this primary may have been promoted, because the node has no lease. Callable from
+    any thread.
 
-    The replicas refuse the operations of a demoted primary. But a write that finds no row, a duplicate key or another
+    Replicas refuse the operations of a demoted primary. But a write that finds no row, a duplicate key or another
     version logs no operation, and would be answered from outdated rows.
     """
     return copy.confirmation is None or cluster.has_lease
@@ -42,7 +47,10 @@ def may_decide_writes(cluster: ClusterService, copy: Shard) -> bool:
 async def started_primary(
     cluster: ClusterService, store: ShardStore, table_uuid: str, shard: int, allocation_id: str
 ) -> Shard | None:
-    """The open copy with this allocation id, if the state applied here calls it the primary, or does in a moment; else None."""
+    """Return the open shard copy with this allocation id once the applied cluster state lists it as the primary.
+
+    Wait briefly if the copy is about to start. Return None if it is not the primary.
+    """
 
     def routing(state: ClusterState) -> ShardRouting | None:
         table = state.tables.get(table_uuid)

@@ -1,4 +1,6 @@
-"""Where the primary of a shard is by the cluster state, and which state to wait for while it is nowhere."""
+"""Locates a shard's primary in the cluster state, and provides the conditions that a retry waits for while there is
+none.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,10 @@ from cratepy.model.state import ClusterState, ShardCopy
 
 
 def primary_of(state: ClusterState, table_uuid: str, shard: int, table: RelationName) -> ShardCopy:
-    """The started primary. Raises RelationUnknown, ShardUnavailable."""
+    """Return the shard's started primary.
+
+    Raise RelationUnknown if the table is gone, or ShardUnavailable if there is no primary.
+    """
     known = state.tables.get(table_uuid)
     if known is None:
         raise RelationUnknown(f"Relation '{table}' unknown")
@@ -21,7 +26,9 @@ def primary_of(state: ClusterState, table_uuid: str, shard: int, table: Relation
 
 
 def any_opening(state: ClusterState, shards: Iterable[tuple[str, int]]) -> bool:
-    """Whether one of the shards (table uuid, number) is being opened by its node: worth waiting for."""
+    """Return True if a node is still opening one of the (table uuid, shard number) shards, so that waiting is
+    worthwhile.
+    """
     for table_uuid, shard in shards:
         table = state.tables.get(table_uuid)
         if table is not None and table.routing[shard].opening is not None:
@@ -30,12 +37,14 @@ def any_opening(state: ClusterState, shards: Iterable[tuple[str, int]]) -> bool:
 
 
 def settled_after(state: ClusterState, shards: Sequence[tuple[str, int]]) -> Callable[[ClusterState], bool]:
-    """Whether a state is newer than this one and none of these shards is being opened."""
+    """Return a predicate for cluster states that are newer than ``state`` and in which none of these shards is being
+    opened.
+    """
     is_newer = newer_than(state)
     return lambda newer: is_newer(newer) and not any_opening(newer, shards)
 
 
 def newer_than(state: ClusterState) -> Callable[[ClusterState], bool]:
-    """Whether a state is newer than this one: what a retry waits for."""
+    """Return a predicate for cluster states that are newer than ``state``. A retry waits for such a state."""
     version = state.version
     return lambda newer: newer.version > version

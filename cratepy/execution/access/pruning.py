@@ -1,16 +1,18 @@
-"""What a filter says about single columns, so that a shard can skip blocks that cannot match.
+"""Derives per-column value ranges from a scan's filter, so that a shard can skip blocks that cannot match.
 
-In: a scan's filter and the statement's parameters. Out: :class:`ColumnRange`, one or two per column that the filter bounds.
-They are necessary conditions, never sufficient ones: a row for which the filter is true is in all of them, and the filter
-is tested on every row that is read all the same. A module of its own because it is the one place that must know how values
-compare in the engine and in the statistics of a block at once. Zone maps: Moerkotte, "Small Materialized Aggregates" (1998).
+The result is one or two :class:`ColumnRange` for each column that the filter constrains. The ranges are necessary
+conditions, not sufficient ones: a row that passes the filter is within all of them, and the filter is still applied to
+every row that is read. This is the only module that must know how values compare both in the engine and in block
+statistics. (Zone maps: Moerkotte, "Small Materialized Aggregates", 1998.)
 
-Understood: comparisons of a column with a value that is the same for all rows (parameters, ``now()``, subqueries that ran),
-BETWEEN, IN, ``= ANY`` of an array, IS [NOT] NULL, boolean columns, LIKE with a fixed beginning; AND, OR (the hull), NOT. A
-column may stand in a cast that keeps order and value. Everything else bounds nothing.
+It understands comparisons of a column with a value that is constant for the statement (parameters, ``now()``, evaluated
+subqueries), BETWEEN, IN, ``= ANY`` of an array, IS [NOT] NULL, boolean columns, LIKE with a fixed prefix, AND, OR (as
+the enclosing range) and NOT. The column may be inside a cast that preserves order and value. Any other expression
+constrains nothing.
 
-Floats: the engine orders NaN above all numbers and equal to itself; blocks with NaN have no bounds, and a NaN to compare with
-gives none here. −0.0 and 0.0 are equal in Python's comparison of bounds, so neither hides the other.
+The engine orders NaN above all numbers and treats it as equal to itself. Blocks that contain NaN have no min/max, and a
+comparison with NaN gives no bounds here. −0.0 and 0.0 are equal when Python compares bounds, so neither hides the
+other.
 """
 
 from __future__ import annotations
@@ -36,12 +38,12 @@ from cratepy.storage.operations import ColumnRange, Scalar
 
 _INTEGERS: Final = ("byte", "smallint", "integer", "bigint")
 _TIMESTAMPS: Final = ("timestamp with time zone", "timestamp without time zone")
-#: Kinds of columns whose statistics compare as the engine does.
+#: Column kinds whose statistics compare the same way as values do in the engine.
 _COMPARABLE: Final = frozenset({*_INTEGERS, *_TIMESTAMPS, "date", "real", "double precision", "boolean", "text"})
 _SYSTEM: Final = frozenset({"_id", "_uid", "_seq_no", "_primary_term", "_version"})
-#: Magnitude below which every integer is a number of the float type, so that the cast keeps order strictly.
+#: The magnitude below which the float type represents every integer exactly, so that the cast strictly preserves order.
 _EXACT_BELOW: Final = {"real": 2**24, "double precision": 2**53}
-#: Operator → the one that holds if it is not true and no side is NULL; and the one with the sides exchanged.
+#: For each comparison operator: its negation (when neither side is NULL), and the operator with its operands swapped.
 _NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_>=": "op_<", "op_>": "op_<=", "op_<=": "op_>"}
 _MIRRORED: Final = {
     "op_=": "op_=",
@@ -56,16 +58,17 @@ _FLOAT: Final = struct.Struct("<f")
 
 @dataclass(frozen=True, slots=True)
 class _Interval:
-    """The values a column may have: between the bounds (None: open), and NULL or not."""
+    """The values a column may have: a range between two bounds (None is unbounded), and possibly NULL."""
 
     minimum: Scalar = None
     maximum: Scalar = None
     takes_null: bool = False
     takes_values: bool = True
-    #: Of an IN.
+    #: The listed values, if the interval comes from an IN.
     values: frozenset[Scalar] = frozenset()
 
     def both(self, other: _Interval) -> _Interval:
+        """Return an interval that contains every value allowed by both intervals."""
         return _Interval(
             _of_bounds(max, self.minimum, other.minimum),
             _of_bounds(min, self.maximum, other.maximum),
@@ -75,6 +78,7 @@ class _Interval:
         )
 
     def either(self, other: _Interval) -> _Interval:
+        """Return an interval that encloses both intervals."""
         takes_null = self.takes_null or other.takes_null
         if not (self.takes_values and other.takes_values):
             bounds = self if self.takes_values else other
@@ -86,25 +90,30 @@ class _Interval:
         )
 
 
-#: Per source what a row must satisfy; None if no row can. A source that is missing may be anything.
+#: The interval that each source column must be in, or None if no row can match. A source that is absent is
+#: unconstrained.
 _Demands = dict[str, _Interval] | None
 
 _NOT_NULL: Final = _Interval()
 
 
 def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple[ColumnRange, ...]:
-    """The ranges that every row of the scan must be in if its filter is true. About 20 µs per comparison."""
+    """Return the column ranges that contain every row for which the scan's filter is true.
+
+    Takes about 20 µs per comparison.
+    """
     if scan.filter is None or not is_open(AccessPath.BLOCK_STATISTICS, context.settings):
         return ()
     demands = _Reader(scan, context).demands(scan.filter, is_negated=False)
     if demands is None:
-        # No row can match. Contradicting demands on any column say so.
+        # No row can match. Express that as contradictory ranges on an arbitrary column.
         source = next((column.source for column in scan.columns if _has_statistics(column.source)), "_seq_no")
         return ColumnRange(source, is_null=True), ColumnRange(source, is_null=False)
     return tuple(found for source, interval in demands.items() for found in _ranges(source, interval))
 
 
 def _ranges(source: str, interval: _Interval) -> list[ColumnRange]:
+    """Convert a column's interval into the ColumnRanges that storage understands."""
     if not interval.takes_values:
         found = [ColumnRange(source, is_null=True)]
         return found if interval.takes_null else [*found, ColumnRange(source, is_null=False)]
@@ -118,6 +127,7 @@ def _has_statistics(source: str) -> bool:
 
 
 def _of_bounds(choose: Callable[..., Any], one: Scalar, other: Scalar) -> Scalar:
+    """Pick one of two bounds with ``choose`` (min or max). If one is None, return the other."""
     if one is None or other is None:
         return one if other is None else other
     chosen: Scalar = choose(one, other)
@@ -126,7 +136,10 @@ def _of_bounds(choose: Callable[..., Any], one: Scalar, other: Scalar) -> Scalar
 
 @dataclass(frozen=True, slots=True)
 class _Operand:
-    """A column as it stands in a comparison: ``kind`` is its own, ``compared`` that of the comparison."""
+    """A column used in a comparison.
+
+    ``kind`` is the column's own type, and ``compared`` is the type it is compared as.
+    """
 
     source: str
     kind: str
@@ -134,7 +147,7 @@ class _Operand:
 
 
 class _Reader:
-    """Takes one filter apart."""
+    """Derives column constraints from one scan's filter."""
 
     def __init__(self, scan: Scan | ExternalScan, context: StatementContext) -> None:
         self._context = context
@@ -143,11 +156,13 @@ class _Reader:
             for column in scan.columns
             if _has_statistics(column.source) and (column.type.kind in _COMPARABLE)
         }
-        #: For IS NULL any stored column will do.
+        #: IS NULL can be tested on any stored column.
         self._stored = {column.id: column.source for column in scan.columns if _has_statistics(column.source)}
 
     def demands(self, expression: Expression, *, is_negated: bool) -> _Demands:
-        """What rows must satisfy for which the expression is true (negated: false)."""
+        """Return the column constraints that hold for every row where the expression is true (or false, if
+        ``is_negated``).
+        """
         match expression:
             case Call(function="op_and" | "op_or" as function):
                 parts = [self.demands(part, is_negated=is_negated) for part in operands(expression, function)]
@@ -176,6 +191,7 @@ class _Reader:
                 return {}
 
     def _comparison(self, operator: str, one: Expression, other: Expression) -> _Demands:
+        """Return the constraints implied by comparing a column with a constant, on either side."""
         operand = self._operand(one)
         if operand is None:
             operand, other, operator = self._operand(other), one, _MIRRORED[operator]
@@ -192,12 +208,13 @@ class _Reader:
         return {operand.source: _Interval(minimum, maximum)}
 
     def _among(self, one: Expression, values: Sequence[Any] | None, *, is_negated: bool) -> _Demands:
+        """Return the constraints implied by ``one IN (values)``, or by NOT IN if ``is_negated``."""
         operand = self._operand(one)
         if operand is None or values is None:
             return {}
         known = [value for value in values if value is not None]
         if is_negated:
-            # NOT IN with a NULL in the list is never true; without values it is always, of NULL, too.
+            # NOT IN is never true if the list contains NULL. With an empty list it is always true, even for NULL.
             return ({operand.source: _NOT_NULL} if values else {}) if len(known) == len(values) else None
         if not known:
             return None
@@ -208,6 +225,7 @@ class _Reader:
         return {operand.source: _Interval(min(lows), max(highs), values=frozenset(lows))}
 
     def _like(self, column: Column, pattern: Expression, escape: Sequence[Expression]) -> _Demands:
+        """Return the constraints implied by the fixed prefix of a LIKE pattern."""
         operand = self._operand(column)
         values = self._values([pattern, *escape])
         if operand is None or operand.kind != "text" or values is None:
@@ -220,7 +238,9 @@ class _Reader:
         return {operand.source: _Interval(prefix or None, _after(prefix))}
 
     def _operand(self, expression: Expression) -> _Operand | None:
-        """The column, if the expression is one, or a cast of one that keeps order and value."""
+        """Return the prunable column that the expression is, looking through casts that preserve order and value, or
+        None.
+        """
         compared = expression.type.kind
         kinds = [compared]
         while isinstance(expression, Cast):
@@ -235,7 +255,10 @@ class _Reader:
         return _Operand(self._sources[expression.id], expression.type.kind, compared)
 
     def _values(self, expressions: Sequence[Expression]) -> list[Any] | None:
-        """Their values, if they are the same for all rows and can be computed; an error is the filter's to raise."""
+        """Evaluate the expressions, or return None if one is not constant or fails.
+
+        Raising the error is left to the filter.
+        """
         try:
             if not all(_is_known(expression) for expression in expressions):
                 return None
@@ -244,6 +267,7 @@ class _Reader:
             return None
 
     def _elements(self, array: Expression) -> list[Any] | None:
+        """Evaluate a constant one-dimensional array and return its elements, or None if that is not possible."""
         values = self._values([array])
         if values is None or array.type.element is None or array.type.element.kind == "array":
             return None
@@ -252,26 +276,31 @@ class _Reader:
 
 
 def _is_known(expression: Expression) -> bool:
-    """Whether the value is one for all rows, and asking for it does nothing else."""
+    """Return True if the expression has the same value for all rows and has no side effects."""
     if isinstance(expression, Literal | Parameter):
         return True
     return not has_effect(expression) and not has_columns(expression) and not is_volatile(expression)
 
 
 def _all(one: _Demands, other: _Demands) -> _Demands:
+    """Combine the constraints of two conditions joined by AND."""
     if one is None or other is None:
         return None
     return one | {source: demand.both(one.get(source, demand)) for source, demand in other.items()}
 
 
 def _any(one: _Demands, other: _Demands) -> _Demands:
+    """Combine the constraints of two conditions joined by OR."""
     if one is None or other is None:
         return one if other is None else other
     return {source: demand.either(other[source]) for source, demand in one.items() if source in other}
 
 
 def _keeps_order(source: str, target: str) -> bool:
-    """Whether a cast keeps order and value; for integers as floats :func:`_bound` looks at the magnitude, too."""
+    """Return True if a cast between these kinds preserves order and value.
+
+    For casts from integers to floats, :func:`_to_bounds` also checks the magnitude.
+    """
     if source == target:
         return True
     if source in _INTEGERS:
@@ -283,7 +312,9 @@ def _keeps_order(source: str, target: str) -> bool:
 
 
 def _bound(value: Any, operand: _Operand, value_type: DataType) -> tuple[Scalar, Scalar] | None:
-    """The value as (lower, upper) bound of the column's own values; None if it bounds nothing."""
+    """Convert a compared value into (lower, upper) bounds in the column's own type, or return None if it gives no
+    bounds.
+    """
     kind = operand.kind
     if value_type.kind != operand.compared:
         return None
@@ -306,7 +337,7 @@ def _bound(value: Any, operand: _Operand, value_type: DataType) -> tuple[Scalar,
 
 
 def _fixed_start(pattern: str, escape: str) -> tuple[str, bool]:
-    """What every text that is LIKE the pattern begins with, and whether it is the whole text."""
+    """Return the literal prefix of a LIKE pattern, and whether that prefix is the entire pattern."""
     start: list[str] = []
     position = 0
     while position < len(pattern) and pattern[position] not in "%_":
@@ -322,11 +353,11 @@ def _fixed_start(pattern: str, escape: str) -> tuple[str, bool]:
 
 
 def _after(prefix: str) -> str | None:
-    """A text above all that begin with the prefix; None if there is none."""
+    """Return a string greater than every string that starts with ``prefix``, or None if there is none."""
     while prefix:
         last = ord(prefix[-1])
         if last < 0x10FFFF:
-            # Surrogates are no characters of a text.
+            # Skip the surrogates, which cannot occur in a string.
             return prefix[:-1] + chr(0xE000 if last == 0xD7FF else last + 1)
         prefix = prefix[:-1]
     return None

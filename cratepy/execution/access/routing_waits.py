@@ -1,4 +1,4 @@
-"""Waits for a cluster state with a better routing, unless this node is cut off and cannot get one."""
+"""Waits for a cluster state with better routing, unless this node is cut off from the master and cannot receive one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ if TYPE_CHECKING:
 
 
 async def wait_routing(cluster: ClusterService, is_wanted: Callable[[ClusterState], bool], *, timeout_s: float) -> bool:
-    """Return True once a state is as wanted; False after the timeout, or as soon as this node is cut off."""
+    """Wait for a cluster state that satisfies ``is_wanted`` and return True.
+
+    Return False on timeout, or as soon as this node is cut off.
+    """
     try:
         state = await cluster.wait_for(lambda state: is_wanted(state) or cluster.is_cut_off, timeout_s=timeout_s)
     except RequestTimeout:

@@ -1,7 +1,7 @@
-"""Reads rows by their ids from the primaries of their shards, on any node.
+"""Reads rows by id from the primaries of their shards, on any node.
 
-In: ids and the columns wanted. Out: the newest version of every row, refreshed or not. A row that is not durable yet is waited
-for: nobody is shown what a power cut could take back. Writers read the rows that they change in the same way.
+It returns the newest version of each row, refreshed or not. A read waits until the row is durable, so a client never
+sees data that a power failure could undo. Updates and deletes read the rows they change in the same way.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ Row = tuple[Any, ...]
 
 @dataclass(frozen=True, slots=True)
 class WantedRows:
-    """Rows of one shard; ``for_change``: see :meth:`RowReader.read`."""
+    """The ids and columns to read from one shard. For ``for_change``, see :meth:`RowReader.read`."""
 
     definition: TableDefinition
     shard: int
@@ -51,13 +51,16 @@ class WantedRows:
     for_change: bool
 
     def read(self, copy: Shard) -> tuple[list[Row | None], list[tuple[Shard, int]]]:
-        """The rows, and what must be durable before anybody is told of them."""
+        """Read the rows from a local shard copy.
+
+        Also return the translog positions that must be durable before a client may see them.
+        """
         rows = copy.get(self.ids, self.sources)
         position = None if self.for_change else copy.position_before(self.ids)
         return rows, [] if position is None else [(copy, position)]
 
     def request(self, primary: ShardCopy) -> ShardGet:
-        """The question for the node of the primary."""
+        """Build the request that asks the primary's node for these rows."""
         return ShardGet(
             table_uuid=self.definition.uuid,
             shard=self.shard,
@@ -70,7 +73,7 @@ class WantedRows:
 
 
 class RowReader:
-    """Reads rows of shards by id, wherever the primaries are."""
+    """Reads rows by id from local and remote primaries."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore, durability: Durability) -> None:
         self._cluster = cluster
@@ -78,15 +81,16 @@ class RowReader:
         self._durability = durability
 
     def register(self) -> None:
-        """Answer other nodes' reads."""
+        """Register the transport handler for other nodes' reads by id."""
         self._cluster.transport.register(GET, ShardGet, self._on_get)
 
     def read_now(
         self, definition: TableDefinition, place: int, ids: Sequence[str], sources: Sequence[str]
     ) -> list[Row | None] | None:
-        """The rows (None: no such row) if the shard's primary is open on this node and all are durable, else None: :meth:`read` them.
+        """Return the rows (None for a missing one) without waiting, if the primary is open on this node and they are
+        durable.
 
-        Raises ShardUnavailable.
+        Otherwise return None; use :meth:`read`. Raise ShardUnavailable if the shard has no primary.
         """
         try:
             definition, shard = locate(self._cluster.state, definition, place)
@@ -101,9 +105,10 @@ class RowReader:
     def begin(
         self, definition: TableDefinition, place: int, ids: list[str], sources: Sequence[str]
     ) -> PendingReply | None:
-        """Ask the node that has the shard's primary, without a task that waits: the reply is a :class:`ShardRows`.
+        """Send a read to the primary's node without using a task. The pending reply is a :class:`ShardRows`.
 
-        None: nobody was asked, because the primary is here or not known, or much is on its way; :meth:`read` waits for that.
+        Return None without sending if the primary is local or unknown, or the send queue is full. :meth:`read` handles
+        those cases.
         """
         try:
             definition, shard = locate(self._cluster.state, definition, place)
@@ -117,7 +122,10 @@ class RowReader:
         return self._cluster.transport.begin(primary.node_id, GET, wanted.request(primary), reply_type=ShardRows)
 
     def _local(self, definition: TableDefinition, shard: int) -> Shard | None:
-        """The shard's primary if it is open on this node. Raises ShardUnavailable."""
+        """Return the shard's primary if it is open on this node and may be read, or else None.
+
+        Raise ShardUnavailable if the shard has no primary.
+        """
         state = self._cluster.state
         try:
             primary = primary_of(state, definition.uuid, shard, definition.name)
@@ -135,11 +143,14 @@ class RowReader:
         if copy is None or copy.allocation_id != primary.allocation_id or copy.is_sealed:
             return None
         if copy.confirmation is not None and not self._cluster.may_read_by_key:
-            return None  # Another copy may have become the primary: ``_read_shard`` waits until that is known.
+            return None  # A replica may have been promoted: ``_read_shard`` waits to find out.
         return copy
 
     async def settle(self, definition: TableDefinition, ids: Sequence[str], places: Sequence[int]) -> None:
-        """Return when what :meth:`read` gave ``for_change`` is durable: for rows that were not written, and are told of."""
+        """Wait until these rows, read earlier with ``for_change``, are durable.
+
+        Call this before reporting anything about rows that were read but not written.
+        """
         await self.read(definition, ids, places, ())
 
     async def read(
@@ -151,13 +162,15 @@ class RowReader:
         *,
         for_change: bool = False,
     ) -> list[Row | None]:
-        """The newest version of every row, in the order of ``ids``, once the disk has them. Raises ShardUnavailable.
+        """Return the newest version of each row, in the order of ``ids``, once the rows are durable.
 
-        ``places``: of their shards. A partition that does not exist has no rows.
+        ``shard_keys`` gives each row's shard. A partition that does not exist has no rows. Raise ShardUnavailable if a
+        shard cannot be read.
 
-        ``for_change``: they may not be durable yet. Who writes them waits for the disk afterwards, so many changes of one row
-        share an fsync; whoever tells of others calls :meth:`settle` before. When the rows are returned, this node's
-        cluster state has every column that they have, so the caller can tell whether ``sources`` were complete.
+        With ``for_change`` the rows may not be durable yet. A caller that writes them waits for durability afterwards,
+        so many changes to one row share an fsync. A caller that reports on rows it did not write must call
+        :meth:`wait_durable` first. On return, this node's cluster state has every column that the rows have, so the
+        caller can check whether ``sources`` was complete.
         """
         by_shard: dict[int, list[int]] = {}
         for position, place in enumerate(places):
@@ -205,6 +218,10 @@ class RowReader:
         failures: list[Exception],
         siblings: trio.CancelScope,
     ) -> None:
+        """Read one shard's rows into ``found`` at ``positions``.
+
+        On failure, record the error and cancel the sibling reads.
+        """
         try:
             rows = await self._read_shard(wanted)
         except (ShardUnavailable, RelationUnknown, NoMaster) as error:
@@ -215,7 +232,10 @@ class RowReader:
             found[position] = row
 
     async def _read_shard(self, wanted: WantedRows) -> list[Row | None]:
-        """One shard, again if the routing was stale, the node is gone or opens it. Raises ShardUnavailable at once if it is lost."""
+        """Read one shard's rows, retrying if the routing was stale, the node is gone, or the shard is being opened.
+
+        Raise ShardUnavailable immediately if the shard is lost.
+        """
         last: Exception | None = None
         definition, shard = wanted.definition, wanted.shard
         pending = [(definition.uuid, shard)]
@@ -243,7 +263,10 @@ class RowReader:
         raise ShardUnavailable(f"[{definition.name}][{shard}] cannot be read: {last}") from last
 
     async def _wait_unsealed(self, definition: TableDefinition) -> ClusterState:
-        """A sealed table may have been replaced already, and other nodes may write to its successor."""
+        """Wait until the table is not sealed for a resize, and return the cluster state.
+
+        A sealed table may already have been replaced, and other nodes may be writing to its successor.
+        """
 
         def is_open(state: ClusterState) -> bool:
             table = state.tables.get(definition.uuid)
@@ -254,7 +277,7 @@ class RowReader:
         return self._cluster.state
 
     async def _read_resized(self, wanted: WantedRows, resized: TableDefinition) -> list[Row | None]:
-        """Rows that were to be read from a shard of before a resize, from the shards that have them now."""
+        """Read rows that were addressed to a shard from before a resize from the new shards that now hold them."""
         by_shard: dict[int, list[int]] = {}
         for position, shard in zip(*possible_shards(wanted.ids, resized), strict=True):
             by_shard.setdefault(shard, []).append(position)
@@ -268,6 +291,7 @@ class RowReader:
         return found
 
     async def _ask(self, primary: ShardCopy, wanted: WantedRows) -> list[Row | None]:
+        """Request the rows from the primary's node. Raise StaleRouting if the primary is not open there."""
         definition, shard = wanted.definition, wanted.shard
         assert primary.node_id is not None
         if primary.node_id == self._cluster.node_id:
@@ -283,7 +307,10 @@ class RowReader:
         return [None if row is None else tuple(row) for row in reply.rows]
 
     async def _wait_for_definition(self, definition: TableDefinition, version: int) -> None:
-        """Wait until this node has applied the definition that a primary has. Raises ShardUnavailable."""
+        """Wait until this node has applied at least this version of the table's definition.
+
+        Raise ShardUnavailable on timeout.
+        """
 
         def is_applied(state: ClusterState) -> bool:
             table = state.tables.get(definition.uuid)
@@ -297,7 +324,7 @@ class RowReader:
             ) from None
 
     def _on_get(self, _source: str, request: ShardGet) -> ShardRows | Awaitable[ShardRows]:
-        """A few rows are answered at once if they are durable; all else is waited for by a task."""
+        """Handle another node's read: inline if the rows are few and durable, otherwise by returning an awaitable."""
         if len(request.ids) <= limits.GET_INLINE_KEYS:
             copy = primary_now(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
             if copy is not None and not copy.is_sealed and (copy.confirmation is None or self._cluster.may_read_by_key):
@@ -307,6 +334,7 @@ class RowReader:
         return self._get(request)
 
     async def _get(self, request: ShardGet) -> ShardRows:
+        """Serve another node's read, waiting as needed for the primary to start, for the lease and for durability."""
         copy = await started_primary(
             self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
         )
@@ -328,9 +356,11 @@ class RowReader:
 
 
 def _wanted(copy: Shard, request: ShardGet) -> WantedRows:
+    """Convert a remote request into the rows to read from the local shard copy."""
     return WantedRows(copy.definition, request.shard, request.ids, request.sources, request.for_change)
 
 
 def _found(copy: Shard, rows: Sequence[Row | None]) -> ShardRows:
+    """Build the successful reply to a read by id."""
     values = [None if row is None else list(row) for row in rows]
     return ShardRows(status="done", rows=values, definition_version=copy.definition.version)

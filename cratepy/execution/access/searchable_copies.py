@@ -1,8 +1,8 @@
-"""The shard copies of this node that searches may read: primaries, and replicas that lack nothing.
+"""Decides which of this node's shard copies queries may read: primaries and in-sync replicas.
 
-In: a shard. Out: its open copy, or None: the statement has to look elsewhere. The cluster state knows which replicas are complete;
-one that is being filled, or was struck off, must not answer. A primary that was opened after all nodes were down may have found
-operations that no other copy has and nobody was told of: searches wait until it is known what becomes of them.
+A replica that is still recovering, or was removed from the in-sync set, must not answer; the statement has to use
+another copy. A primary opened after a full cluster restart may hold unacknowledged operations that no other copy has.
+Queries wait until it is known whether those operations survive.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 
 
 class SearchableCopies:
-    """See the module. On the event loop."""
+    """Looks up the local shard copies that queries may read. Use it on the event loop only."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
         self._cluster = cluster
         self._store = store
 
     def copy(self, table_uuid: str, shard: int) -> Shard | None:
-        """The open copy here, if searches may read it."""
+        """Return the local open copy of the shard if queries may read it, or else None."""
         copy = self._store.copy(table_uuid, shard)
         if copy is None or (copy.is_leading and (copy.confirmation is not None or copy.replication.was_complete)):
             return copy
@@ -43,15 +43,23 @@ class SearchableCopies:
         return None
 
     async def _wait_certain(self, copy: Shard) -> None:
-        """A replica was filled with files that hold more than all complete copies have: its primary says when they do."""
+        """Wait until the primary reports that all in-sync copies have the operations that this replica was recovered
+        with.
+
+        The files that a replica recovers from may hold operations above the global checkpoint. Raise CopiesBehind on
+        timeout.
+        """
         with trio.move_on_after(limits.CONFIRMED_WAIT_S):
-            while not copy.replication.is_certain:  # noqa: ASYNC110 - a moment after a full restart, and told on any thread
+            while not copy.replication.is_certain:  # noqa: ASYNC110 - brief, and set on any thread
                 await trio.sleep(limits.HANDOVER_POLL_S)
             return
-        raise CopiesBehind(f"{copy} has operations that other complete copies have not confirmed")
+        raise CopiesBehind(f"{copy} has operations that the other in-sync copies have not confirmed")
 
     async def settle(self, copies: Iterable[Shard]) -> None:
-        """Return when all that these copies show is confirmed. Raises CopiesBehind, and StaleRouting if one lost its role meanwhile."""
+        """Wait until all operations visible in these shard copies are replicated to every in-sync copy.
+
+        Raise CopiesBehind if they are not, or StaleRouting if a primary is demoted meanwhile.
+        """
         for copy in copies:
             if copy.is_following and not copy.replication.is_certain:
                 await self._wait_certain(copy)

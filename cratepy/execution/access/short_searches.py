@@ -1,6 +1,8 @@
-"""Searches that take less time than waking a thread, on the event loop: rare words, ``ORDER BY _score DESC LIMIT 10``, all shards here.
+"""Runs full-text searches on the event loop when they take less time than waking a thread.
 
-In: plans and statements' contexts. Out: the rows, or None: :mod:`top_k` does it on worker threads, or the engine does. These searches wait for nothing: what they would cost is known from document frequencies before they begin.
+These are top-k searches for rare words (``ORDER BY _score DESC LIMIT 10``) whose shards are all local. They never wait,
+and their cost is known in advance from document frequencies. Other searches run on worker threads in :mod:`top_k`, or
+in the engine.
 """
 
 from __future__ import annotations
@@ -25,18 +27,18 @@ _BY_SCORE = itemgetter(0)
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """What is the same whenever the plan runs."""
+    """The parts of a top-k search that are the same on every execution of its plan."""
 
     best: BestOf
-    #: The table and its shards, all on this node.
+    #: The table and its shards, all of which are on this node.
     table_uuid: str
     shards: tuple[int, ...]
-    #: With the MATCH's text and the number of rows in the statement.
+    #: The prebuilt reader, if the MATCH string and the row counts are literals.
     reader: ScanReader | None
 
 
 class ShortSearches:
-    """Remembers per plan how it is answered: plans are cached."""
+    """Runs cheap top-k searches inline. Plans are cached, so the analysis of each plan is cached too."""
 
     def __init__(self, copies: SearchableCopies, *, node_id: str) -> None:
         self._copies = copies
@@ -44,11 +46,14 @@ class ShortSearches:
         self._known: dict[int, tuple[QueryPlan, _Search | None]] = {}
 
     def is_search(self, plan: Plan) -> bool:
-        """Whether :meth:`answer` may know the rows."""
+        """Return True if the plan is a local top-k full-text search that :meth:`try_search` may be able to run."""
         return type(plan) is QueryPlan and self._search_of(plan) is not None
 
     def answer(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
-        """The rows; None if this search is not short, or not a search. Raises CrateError."""
+        """Run the search inline and return its rows, or return None if it is too expensive or is not a top-k search.
+
+        Raise CrateError if the search is invalid.
+        """
         search = self._search_of(plan)
         if search is None:
             return None
@@ -80,6 +85,7 @@ class ShortSearches:
         return _rows(found, best, reader, slice(offset, offset + count))
 
     def _search_of(self, plan: QueryPlan) -> _Search | None:
+        """Return the cached analysis of the plan, or None if it is not a local top-k search."""
         known = self._known.get(id(plan))
         if known is None or known[0] is not plan:
             if len(self._known) >= limits.PLAN_CACHE_ENTRIES_MAX:
@@ -89,6 +95,7 @@ class ShortSearches:
 
 
 def _prepared(plan: QueryPlan, node_id: str) -> _Search | None:
+    """Analyze a plan for inline execution. Return None unless it is a top-k search with one MATCH on local shards."""
     if len(plan.phases) != 1 or plan.subplans:
         return None
     phase = plan.phases[0]
@@ -116,16 +123,16 @@ _NO_STATEMENT = StatementContext(job_id="", handler_id="", user="", text="", now
 
 
 def _rows(searches: list[ShortSearch], best: BestOf, reader: ScanReader, wanted: slice) -> list[tuple[Any, ...]]:
-    """The best rows of all shards. Columns are read of these only."""
+    """Merge the shards' hits by score and return the rows in ``wanted``. Columns are read only for those rows."""
     assert reader.best is not None
     numbered: list[tuple[float, int, Hit]] = [
         (-hit[0], place, hit) for place, search in enumerate(searches) for hit in search.hits()
     ]
-    # Stable: rows of one score stay in the order of the shards and in each shard's.
+    # The sort is stable: rows with equal scores stay in shard order, and in their order within the shard.
     numbered.sort(key=_BY_SCORE)
     chosen = numbered[wanted]
     sources = reader.best.sources
-    # What is not read is true in every row: it stands behind the last.
+    # A column without a source is true in every row. That value is appended after the last column.
     places = [len(sources) if source is None else sources.index(source) for source in reader.sources]
     picked = [places[column] for column in best.columns]
     read: list[list[tuple[Any, ...]]] = []

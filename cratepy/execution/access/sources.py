@@ -1,8 +1,8 @@
-"""Where a fragment's rows come from when they are on this node: shards and system tables.
+"""Reads a fragment's local inputs: shards and system tables.
 
-In: the leaves of a phase's relation. Out: one :class:`FragmentInput` per leaf, in the engine's order. Everything here is
-synchronous and runs on a worker thread, all leaves of a fragment in one go: a hop to a thread costs more than most small
-scans. Columns are named ``c<id>``; a column that a shard does not have is NULL.
+Each leaf of a phase's relation becomes one :class:`FragmentInput`, in the engine's order. Everything here is
+synchronous. All leaves of a fragment are read in one call on a worker thread, because switching threads costs more than
+most small scans. Columns are named ``c<id>``, and a column that a shard does not have is NULL.
 """
 
 from __future__ import annotations
@@ -58,13 +58,13 @@ if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
 
 Leaf = Scan | SystemScan | ExchangeInput
-#: The open shards a run reads, by (table uuid, shard).
+#: The open shards that a query execution reads, by (table uuid, shard number).
 Shards = Mapping[tuple[str, int], "Shard"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalSources:
-    """What a fragment may read on this node."""
+    """The data that a fragment can read on this node."""
 
     node_id: str
     shards: Shards
@@ -75,7 +75,7 @@ class LocalSources:
 
 
 def leaves(relation: Relation) -> list[Leaf]:
-    """The leaves that need an input, depth first, left to right: the engine's order."""
+    """Return the leaves that need an input, in the engine's order: depth first, left to right."""
     if isinstance(relation, Scan | SystemScan | ExchangeInput):
         return [relation]
     return [leaf for child in children(relation) for leaf in leaves(child)]
@@ -84,7 +84,7 @@ def leaves(relation: Relation) -> list[Leaf]:
 def resolve_shards(
     copies: SearchableCopies, phases: Sequence[Phase], node_id: str
 ) -> tuple[dict[tuple[str, int], Shard], list[str]]:
-    """The open shards that phases read on this node, and the names of those that are not here."""
+    """Return the open shards that the phases read on this node, and the names of those that are missing here."""
     found: dict[tuple[str, int], Shard] = {}
     missing: list[str] = []
     for phase in phases:
@@ -101,7 +101,7 @@ def resolve_shards(
 
 
 def needed_phases(phases: Sequence[Phase], state: ClusterState, context: StatementContext) -> tuple[Phase, ...]:
-    """The phases without the partitions that the values of the running statement rule out."""
+    """Return the phases without the partitions that the statement's runtime values, such as parameters, rule out."""
     if not any(source.part_of for phase in phases for source in phase.shards):
         return tuple(phases)
     needed = []
@@ -123,7 +123,7 @@ def needed_phases(phases: Sequence[Phase], state: ClusterState, context: Stateme
 
 
 def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
-    """The rows of a local leaf. Raises ShardFailed, and whatever a system table fails with."""
+    """Return the input for a local leaf. Raise ShardFailed, or the error of a system table."""
     columns = output_columns(leaf)
     if isinstance(leaf, MaterializedScan):
         return sources.materialized[leaf.number].read(leaf)
@@ -135,13 +135,14 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
 
 
 def _scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
+    """Return the input for a table scan, using a text or vector index where one applies."""
     ranges = column_ranges(scan, context)
     if any(match.kind == NEAREST for match in scan.matches):
         reader = nearest_reader(scan, context, ranges, sources.engine)
     else:
         reader = scan_reader(scan, context, ranges)
     shards, columns = list(local_shards(scan, phase, sources)), output_columns(scan)
-    # With a filter the engine has to see rows before it can tell how many are enough.
+    # With a filter, only the engine can decide how many rows are enough.
     limit = scan.limit if scan.filter is None else None
     if reader.matched is not None:
         return _matched(scan, reader.matched, shards, limit, context)
@@ -153,7 +154,10 @@ def _scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSou
 def _matched(
     scan: Scan, request: SearchRequest, shards: Sequence[Shard], limit: int | None, context: StatementContext
 ) -> FragmentInput:
-    """The rows that text indexes find; of many nothing is known yet but their blocks."""
+    """Return the input for the rows that match a full-text request.
+
+    If many match, defer finding them within each block.
+    """
     matches, columns = [shard.matches(request) for shard in shards], output_columns(scan)
     count = sum(one.count for one in matches)
     if not request.sources:
@@ -169,7 +173,10 @@ def _matched(
 def _as_input(
     columns: tuple[OutputColumn, ...], found: Iterable[BlockRows], limit: int | None, context: StatementContext
 ) -> FragmentInput:
-    """Few rows are read at once."""
+    """Return the selected rows, up to ``limit``, as an input.
+
+    Small selections are read immediately and large ones lazily.
+    """
     parts = list(found if limit is None else _first(found, limit))
     given = FragmentInput(columns, [], parts)
     is_late = given.row_count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)
@@ -177,6 +184,7 @@ def _as_input(
 
 
 def _first(parts: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:
+    """Yield the blocks, truncated to the first ``count`` rows in total."""
     for part in parts if count > 0 else ():
         yield part if part.row_count <= count else part.only(np.arange(count))
         if (count := count - part.row_count) <= 0:
@@ -184,13 +192,14 @@ def _first(parts: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:
 
 
 def _counted(scan: Scan, count: int) -> list[pa.RecordBatch]:
-    """So many rows of a scan that has no columns but those of its matches."""
+    """Return batches with ``count`` rows for a scan whose only columns are match flags, which are all true."""
     rows = min(count, limits.SEGMENT_BLOCK_ROWS)
     batch = as_scanned(batch_of(pa.schema([]), [], rows), scan.columns, [None] * len(scan.columns))
     return [batch.slice(0, min(rows, count - start)) for start in range(0, count, limits.SEGMENT_BLOCK_ROWS)]
 
 
 def _searched(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit: int | None) -> list[pa.RecordBatch]:
+    """Read the shards with ``reader`` and return up to ``limit`` rows, with the scan's column names and types."""
     batches: list[pa.RecordBatch] = []
     rows = 0
     for shard in shards:
@@ -205,7 +214,7 @@ def _searched(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit: in
 
 
 def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> Iterator[Shard]:
-    """The shards of the table that the phase reads on this node."""
+    """Yield the shards of the scanned table that the phase reads on this node."""
     for source in phase.shards:
         if source.node_id == sources.node_id and source.scanned_uuid == scan.table_uuid:
             for number in source.shards:
@@ -213,9 +222,9 @@ def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> Iterator[Sh
 
 
 def as_scanned(batch: pa.RecordBatch, columns: Sequence[ScanColumn], sources: Sequence[str | None]) -> pa.RecordBatch:
-    """A shard's batch under the statement's names and types; what the shard does not have is NULL.
+    """Convert a shard's batch to the statement's column names and types. A column that the shard lacks becomes NULL.
 
-    ``sources`` are the batch's names of the columns, None for one that is true in every row.
+    ``sources`` are the columns' names in the batch, or None for a column that is true in every row.
     """
     rows = batch.num_rows
     arrays: list[pa.Array] = []

@@ -1,6 +1,6 @@
-"""Counts the rows of whole tables by what their shards know, without reading any.
+"""Counts the rows of a whole table from shard metadata, without reading any rows.
 
-In: a :class:`RowCount`. Out: the number of rows as of the last refresh of each shard, summed over the nodes that have them.
+The result of a :class:`RowCount` is the sum, across nodes, of each shard's row count as of its last refresh.
 """
 
 from __future__ import annotations
@@ -34,18 +34,21 @@ from cratepy.storage.store import ShardStore
 
 
 class TableCounts:
-    """Counts for the statements of this node and for other nodes."""
+    """Counts table rows for this node's statements, and answers other nodes' count requests."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
         self._cluster = cluster
         self._copies = SearchableCopies(cluster=cluster, store=store)
 
     def register(self) -> None:
-        """Answer other nodes' counts."""
+        """Register the transport handler for other nodes' count requests."""
         self._cluster.transport.register(COUNT, ShardsOf, self._on_count)
 
     async def count(self, leaf: RowCount) -> int:
-        """The number of live rows. Raises RelationUnknown, ShardUnavailable."""
+        """Return the table's number of live rows, retrying on stale routing.
+
+        Raise RelationUnknown or ShardUnavailable.
+        """
         last: Exception | None = None
         silent: set[str] = set()
         for _ in range(limits.ROUTING_RETRIES_MAX):
@@ -64,13 +67,13 @@ class TableCounts:
                 last = error
                 if error.node_id not in silent:
                     silent.add(error.node_id)
-                    continue  # Other copies can be asked at once.
+                    continue  # Other shard copies can be asked immediately.
             except (StaleRouting, RequestTimeout, ShardFailed) as error:
                 last = error
             except ShardUnavailable as error:
                 if not silent and not any_opening(state, wanted):
                     raise
-                silent.clear()  # There are no others: they may be back in a moment.
+                silent.clear()  # No other copies exist, but these nodes may be back soon.
                 last = error
             await wait_routing(self._cluster, settled_after(state, wanted), timeout_s=limits.WRITE_RETRY_MAX_S)
             if self._cluster.is_cut_off:
@@ -78,6 +81,7 @@ class TableCounts:
         raise ShardUnavailable(f"[{leaf.table}] cannot be counted: {last}") from last
 
     async def _count(self, leaf: RowCount, state: ClusterState, silent: Set[str]) -> int:
+        """Make one attempt to count the table's rows, avoiding the ``unreachable`` nodes."""
         if leaf.table_uuid not in state.tables:
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
         total = 0
@@ -136,7 +140,7 @@ class TableCounts:
 
 
 def _readable(state: ClusterState, leaf: RowCount) -> list[str]:
-    """Where the table's rows are; closed partitions have none for readers."""
+    """Return the uuids of the table or partitions that hold the rows, except closed partitions."""
     uuids = tables_with_shards(state, leaf.table_uuid)
     return [
         uuid

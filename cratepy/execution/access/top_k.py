@@ -1,7 +1,7 @@
-"""The best rows by score, without the engine: the usual search, ``ORDER BY _score DESC LIMIT 10`` on one node.
+"""Runs a top-k full-text search (``ORDER BY _score DESC LIMIT 10``) on one node without the engine.
 
-In: a query's only phase. Out: its rows, if it does no more than merge the best of each shard, cut them and name them. With
-the engine such a query would take three times as long: it plans a text and makes batches of a handful of rows.
+It applies when a query's only phase just merges each shard's top rows, limits them and selects columns. The engine
+would take three times as long, because it has to plan SQL text and build batches for a handful of rows.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ from cratepy.storage.operations import SearchRequest
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
 
-#: More rows are sorted by the engine.
+#: Larger results are sorted by the engine.
 _ROWS_MAX: Final = 256
-#: Sources whose values a shard gives as JSON texts.
+#: Sources whose values a shard returns as JSON strings.
 _ARE_TEXTS: Final = frozenset({"_doc", "_raw"})
 
 
 @dataclass(frozen=True, slots=True)
 class BestOf:
-    """A query that is a merge of its scan's best rows."""
+    """A query that only merges the top-scoring rows of its scan."""
 
     scan: Scan
-    #: Places of the output's columns, and of the score, among the scan's.
+    #: The indexes of the output columns, and of the score, among the scan's columns.
     columns: tuple[int, ...]
     score: int
-    #: Places of the columns of which one must be true; none if every row counts.
+    #: The indexes of the match flags of which at least one must be true. Empty if every row qualifies.
     any_of: tuple[int, ...]
     count: Expression
     offset: Expression | None
 
 
 def best_of(relation: Relation) -> BestOf | None:
-    """How to answer the relation from the best rows of each shard; None if it asks for more."""
+    """Return the relation as a merge of each shard's top-scoring rows, or None if it does more than that."""
     wanted = [column.id for column in output_columns(relation)]
     if isinstance(relation, Project):
         items = [item.expression for item in relation.items]
@@ -67,7 +67,7 @@ def best_of(relation: Relation) -> BestOf | None:
         ):
             places = {column.id: i for i, column in enumerate(scan.columns)}
             sources = {column.source: i for i, column in enumerate(scan.columns)}
-            # Whose best rows an index knows has no filter but that one of these matches.
+            # The only filter that a scan with an index top-k can have is an OR of these matches.
             any_of = () if scan.filter is None else tuple(sources[source] for source in scan.any_of)
             columns = tuple(places[i] for i in wanted)
             return BestOf(scan, columns, places[key.expression.id], any_of, count, offset)
@@ -76,9 +76,10 @@ def best_of(relation: Relation) -> BestOf | None:
 
 
 class BestSearch:
-    """A search of some shards. Each is read once, by any thread; then the rows are merged.
+    """A top-k search over several shards. Each shard is read once, on any thread, and then the rows are merged.
 
-    Most searches take less than waking a thread, so one thread reads all shards; where it has taken long, many do.
+    Most searches take less time than waking a thread, so one thread starts reading all shards. If that takes too long,
+    the remaining shards are read in parallel.
     """
 
     def __init__(self, plan: BestOf, reader: ScanReader, shards: Sequence[Shard], wanted: slice, clock: Clock) -> None:
@@ -88,10 +89,11 @@ class BestSearch:
         self._wanted = wanted
         self._clock = clock
         self._found: list[list[tuple[Any, ...]]] = [[] for _ in shards]
-        #: Places of the shards that are still to be read.
+        #: The indexes of the shards that have not been read yet.
         self.rest = list(reversed(range(len(shards))))
         self._score, self._picked = plan.score, plan.columns
-        #: Asks for values instead of batches. What is not among them is true in every row: it stands behind the last.
+        #: If set, shards return Python values instead of batches. A column without a source is true in every row; that
+        #: value is appended after the last column.
         self._request: SearchRequest | None = None
         request = reader.best
         if request is not None and not plan.any_of and not _ARE_TEXTS.intersection(request.sources):
@@ -100,7 +102,7 @@ class BestSearch:
             self._score, self._picked = places[plan.score], tuple([places[i] for i in plan.columns])
 
     def read(self, place: int) -> None:
-        """For a worker thread."""
+        """Read and keep the top rows of one shard. Call this on a worker thread."""
         shard = self._shards[place]
         if self._request is not None:
             self._found[place] = [(*row, True) for row in shard.best(self._request)]
@@ -112,7 +114,10 @@ class BestSearch:
             self._found[place].extend(rows)
 
     def read_quick(self) -> None:
-        """Read one shard after the other while that is quick. For a worker thread."""
+        """Read shards one after another until all are read or the time budget is used up.
+
+        Call this on a worker thread.
+        """
         until = self._clock.monotonic() + limits.SEARCH_ALONE_S
         while self.rest:
             self.read(self.rest.pop())
@@ -120,7 +125,7 @@ class BestSearch:
                 return
 
     async def finish(self, workers: Workers) -> list[tuple[Any, ...]]:
-        """Read the rest, a thread for each shard. Raises what the first of them fails with."""
+        """Read the remaining shards in parallel and return the merged rows. Raise the first error if a read fails."""
         errors: list[Exception] = []
 
         async def read(place: int) -> None:
@@ -137,9 +142,12 @@ class BestSearch:
         return await workers.compute(self.rows)
 
     def rows(self) -> list[tuple[Any, ...]]:
-        """As SQL values, when every shard has been read."""
+        """Merge the rows of all shards by score and return the requested range as SQL values.
+
+        Every shard must have been read.
+        """
         score = self._score
-        # No two have the same number, so values that cannot be compared never are.
+        # The numbers are unique, so the sort never compares row values, which may not be comparable.
         numbered = enumerate([row for rows in self._found for row in rows])
         best = sorted([(-row[score], number, row) for number, row in numbered])
         return [tuple([row[i] for i in self._picked]) for _, _, row in best[self._wanted]]
@@ -148,7 +156,10 @@ class BestSearch:
 def begin_best(
     plan: BestOf, phase: Phase, context: StatementContext, sources: LocalSources, clock: Clock
 ) -> BestSearch | None:
-    """The search for the plan's rows; None if the engine has to see to it (many rows, odd counts)."""
+    """Create the search for a top-k plan.
+
+    Return None if the engine must run it, because the limit or offset is large or invalid.
+    """
     count, offset = constant_values([plan.count, plan.count if plan.offset is None else plan.offset], context)
     offset = 0 if plan.offset is None or offset is None else offset
     if count is None or count < 0 or offset < 0 or count + offset > _ROWS_MAX:
@@ -158,6 +169,7 @@ def begin_best(
 
 
 def _rows(batch: pa.RecordBatch, scan: Scan, sources: Sequence[str | None]) -> list[tuple[Any, ...]]:
+    """Convert a shard's batch to tuples of SQL values in the scan's column order."""
     columns = []
     for column, source in zip(scan.columns, sources, strict=True):
         if source is None:

@@ -1,15 +1,14 @@
-"""Rows from phase to phase: who sends what to whom, and what waits for a phase to start.
+"""Moves rows from one phase to the next, over the transport's credit-based streams.
 
-In: partitioned batches of a phase's fragment on one side, credit-bounded streams of the transport on the other. Out: the
-same rows at the nodes of the receiving phase::
+The output of the sending phase decides where a batch goes::
 
-    Gather          every batch to the one receiver
-    HashPartition   partition i to the i-th node of the receiving phase (nodes are sorted)
-    Broadcast       every batch to each receiver
+  Gather          every batch to the single receiver
+  HashPartition   partition i to the i-th node of the receiving phase (nodes are sorted)
+  Broadcast       every batch to each receiver
 
-A phase that computes over its inputs starts when they are complete, so inputs are collected in a :class:`BatchBuffer`
-(memory, then a file) and a sender never waits for a later stage; only the rows that the last phase passes on to the client
-unchanged are read as they come, and a client that reads slowly stops their senders through the credits.
+A phase that computes over its inputs starts when they are complete. Its inputs are collected in a :class:`BatchBuffer`
+(in memory, then in a file), so a sender never waits for a later stage. Only rows that the last phase passes unchanged
+to the client are read as they arrive; a slow client then applies back-pressure to the senders through the credits.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _T = TypeVar("_T")
 
 
 class Sender(Protocol):
-    """``cluster.streams.StreamSender``."""
+    """The sending end of a stream, as implemented by ``cluster.streams.StreamSender``."""
 
     async def send(self, batch: Batch) -> None: ...
 
@@ -41,7 +40,7 @@ class Sender(Protocol):
 
 
 class Receiver(Protocol):
-    """``cluster.streams.StreamReceiver``."""
+    """The receiving end of a stream, as implemented by ``cluster.streams.StreamReceiver``."""
 
     async def receive(self) -> pa.RecordBatch | None: ...
 
@@ -49,7 +48,7 @@ class Receiver(Protocol):
 
 
 class Streams(Protocol):
-    """The part of the transport that carries rows."""
+    """The transport's interface for opening and accepting streams of rows."""
 
     async def open_stream(self, node_id: str, key: str) -> Sender: ...
 
@@ -57,16 +56,16 @@ class Streams(Protocol):
 
 
 class NobodyListens(Exception):
-    """All receivers have closed: the phase may stop, its rows are not wanted any more."""
+    """All receivers have closed their streams, so the sending phase may stop."""
 
 
 def stream_key(run_id: str, *, phase: int, sender: str) -> str:
-    """The name of the stream in which a node sends the rows of a phase (each phase has one output)."""
+    """Return the key of the stream on which a node sends a phase's rows. Each phase has one output."""
     return f"{run_id}/{phase}/{sender}"
 
 
 class Outbox:
-    """The open streams of one phase on one node. Made by :func:`outbox`."""
+    """The open outgoing streams of one phase on one node. Create it with :func:`open_outbox`."""
 
     def __init__(
         self,
@@ -85,7 +84,10 @@ class Outbox:
         self._on_sent = on_sent
 
     async def send(self, partition: int, batch: pa.RecordBatch) -> None:
-        """Send the rows where they belong, when there is room. Raises NobodyListens, PeerUnavailable."""
+        """Send a batch to its receivers, waiting for credit.
+
+        Raise ReceiversClosed if all have closed, or PeerUnavailable.
+        """
         match self._output:
             case Gather():
                 targets = [0]
@@ -95,7 +97,7 @@ class Outbox:
                 targets = list(range(len(self._senders)))
             case _:
                 assert_never(self._output)
-        # What is gathered may go on to a client, who gets a batch at a time.
+        # Gathered rows may be passed on to a client, which receives one batch at a time.
         is_gathered = isinstance(self._output, Gather)
         for piece in (
             slices(batch)
@@ -112,7 +114,7 @@ class Outbox:
                     await self._send(target, (piece.schema, message))
 
     async def _message(self, batch: pa.RecordBatch) -> pa.Buffer:
-        """Large batches are compressed for as long as that halves them."""
+        """Serialize a batch for another node. Large batches are compressed until compression fails to halve one."""
         size = batch_bytes(batch)
         if size <= limits.COMPACT_INLINE_BYTES_MAX:
             return compact(batch).serialize()
@@ -134,6 +136,7 @@ class Outbox:
                 raise NobodyListens from None
 
     def end(self, error: ErrorPair | None) -> None:
+        """End all open streams, with the error if one is given."""
         for sender in self._senders:
             if sender is not None:
                 sender.finish_nowait(error)
@@ -151,15 +154,17 @@ async def outbox(
     error_of: Callable[[BaseException], ErrorPair],
     on_sent: Callable[[int], None],
 ) -> AsyncIterator[Outbox]:
-    """Streams to all receivers for as long as the block; left by an exception, they end with ``error_of`` it.
+    """Open streams to all receivers for the duration of the ``async with`` block.
 
-    ``on_sent`` is told the bytes that go to other nodes. Raises PeerUnavailable if a receiver cannot be reached. NobodyListens raised inside ends the block quietly.
+    If the block raises, the streams end with ``error_of(exception)``; ReceiversClosed ends the block silently.
+    ``on_sent`` is called with the number of bytes sent to other nodes. Raise PeerUnavailable if a receiver cannot be
+    reached.
     """
     senders: list[Sender] = []
     box: Outbox | None = None
     try:
         for receiver in receivers:
-            senders.append(await streams.open_stream(receiver, key))  # noqa: PERF401 - each must be ended if the next fails
+            senders.append(await streams.open_stream(receiver, key))  # noqa: PERF401 - end each if one fails
         box = Outbox(output, senders, [receiver == node_id for receiver in receivers], workers, on_sent)
         yield box
     except NobodyListens:
@@ -173,7 +178,7 @@ async def outbox(
 
 
 async def collect_all(pairs: Sequence[tuple[Receiver, BatchBuffer]]) -> None:
-    """Read all streams to their ends, each into its buffer. Raises what a sender failed with."""
+    """Read every stream to its end, into its buffer. Raise the error of a sender that failed."""
     locks = {id(buffer): trio.Lock() for _, buffer in pairs}
 
     async def drain(pair: tuple[Receiver, BatchBuffer]) -> None:
@@ -186,9 +191,9 @@ async def collect_all(pairs: Sequence[tuple[Receiver, BatchBuffer]]) -> None:
 
 
 async def pass_on(receivers: Sequence[Receiver], deliver: Callable[[pa.RecordBatch], Awaitable[bool]]) -> bool:
-    """Give each batch to ``deliver`` as it comes, one at a time, until it returns False.
+    """Pass each batch to ``deliver`` as it arrives, one at a time, until ``deliver`` returns False.
 
-    A slow ``deliver`` holds the senders up. True if all streams were read to their ends.
+    A slow ``deliver`` blocks the senders. Return True if all streams were read to the end.
     """
     lock = trio.Lock()
 
@@ -206,11 +211,11 @@ async def pass_on(receivers: Sequence[Receiver], deliver: Callable[[pa.RecordBat
 
 
 class _EnoughError(Exception):
-    """Control flow of :func:`pass_on`: no more rows are wanted."""
+    """Raised inside :func:`forward_batches` to stop reading when no more rows are wanted."""
 
 
 async def _each(items: Sequence[_T], drain: Callable[[_T], Awaitable[None]]) -> None:
-    """Drain all at the same time; the first failure stops the others and is the one raised."""
+    """Call ``drain`` on all items concurrently. The first failure cancels the others and is raised."""
     if len(items) == 1:
         await drain(items[0])
         return

@@ -1,15 +1,16 @@
-"""What the nodes working on a statement say to each other, besides rows.
+"""Defines the control messages between the nodes that work on a statement.
 
-All of them are msgspec Structs for ``Transport.request``; rows go through streams (see ``exchange``). A **run** is one
-execution of one QueryPlan: a statement has one job id and one run per query in it (subqueries, the query of an INSERT,
-a second attempt after stale routing), so streams of different attempts can never be mixed up.
+All are msgspec Structs for ``Transport.request``; rows travel in streams (see ``exchange``). A **run** is one execution
+of one QueryPlan. A statement has one job id and one run for each query in it (a subquery, the query of an INSERT, a
+retry after stale routing), so the streams of different attempts cannot be confused.
 
-======================  ==================  ============================================================
-``job/start``           handler → node      here is the whole plan, do your phases; Started says if it can
-``job/failed``          node → handler      a phase failed here; first error wins
-``job/cancel``          handler → node      stop the run and forget it
-``job/kill``            node → all          KILL: stop statements whose handler you are
-======================  ==================  ============================================================
+  ==============  ==============  ================================================================
+  ``job/start``   handler → node  run your phases of this plan; Started says whether the node can
+  ``job/failed``  node → handler  a phase failed on this node; the first error wins
+  ``job/cancel``  handler → node  stop the run and forget it
+  ``job/status``  handler → node  report whether the run has failed on your node
+  ``job/kill``    node → all      KILL: stop the statements for which you are the handler
+  ==============  ==============  ================================================================
 """
 
 from __future__ import annotations
@@ -28,17 +29,21 @@ KILL: Final = "job/kill"
 
 
 class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """The part of a run that is the same for every node, so that it is encoded once."""
+    """The phases and context of a query execution. They are the same for every node, so they are encoded once."""
 
     phases: tuple[Phase, ...]
     context: StatementContext
-    #: All its nodes partition texts by the engine's hash, and compare the keys of a top-k phase. Earlier versions do neither.
+    #: True if all participating nodes partition strings by the engine's hash and exchange the sort keys of a top-k
+    #: phase. Earlier versions do neither.
     has_current_nodes: bool = False
 
 
 class StartRun(msgspec.Struct, frozen=True, kw_only=True):
-    """``plan`` is a :class:`RunPlan` in msgpack. ``state_version`` is the cluster state it was made with: a node that
-    has not applied it yet waits for it before it looks for its shards."""
+    """Asks a node to run its phases of a query.
+
+    ``plan`` is a :class:`RunPlan` in msgpack. ``state_version`` is the version of the cluster state used for planning;
+    the node waits until it has applied that version before it looks up its shards.
+    """
 
     run_id: str
     plan: bytes
@@ -46,13 +51,18 @@ class StartRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Started(msgspec.Struct, frozen=True):
-    """``missing`` names the shards asked for that are not here (``table_uuid/shard``); then nothing was started."""
+    """The reply to StartRun. ``missing`` lists the requested shards (``table_uuid/shard``) that the node lacks; if
+    there are any, nothing was started.
+    """
 
     missing: tuple[str, ...] = ()
 
 
 class RunFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """``name`` and ``message`` as of ``errors.error_to_wire``."""
+    """Notifies the handler node that a query failed on another node.
+
+    ``name`` and ``message`` come from ``errors.error_to_wire``.
+    """
 
     run_id: str
     name: str
@@ -64,19 +74,27 @@ class CancelRun(msgspec.Struct, frozen=True):
 
 
 class RunStatus(msgspec.Struct, frozen=True):
-    """Asked by the handler now and then: a node that cannot reach it could not tell how its part ended."""
+    """Asks a node whether a query has failed there.
+
+    The handler node polls, because a node that cannot reach it cannot report a failure.
+    """
 
     run_id: str
 
 
 class RunFate(msgspec.Struct, frozen=True):
-    """``failure`` is the name and message of what the run failed with on that node, None if it did not."""
+    """The reply to RunStatus. ``failure`` is the name and message of the query's error on that node, or None if it has
+    not failed.
+    """
 
     failure: tuple[str, str] | None = None
 
 
 class KillJobs(msgspec.Struct, frozen=True, kw_only=True):
-    """``job_id`` None is KILL ALL. ``except_job_id`` is the KILL itself."""
+    """Asks a node to kill a job, or all jobs if ``job_id`` is None.
+
+    ``except_job_id`` is the KILL statement's own job.
+    """
 
     job_id: str | None
     user: str

@@ -1,4 +1,4 @@
-"""What the handler of a run says to the other nodes that work for it: begin, how is it going, stop."""
+"""Lets the handler node start, monitor and cancel a query on the other participating nodes."""
 
 from __future__ import annotations
 
@@ -29,23 +29,27 @@ if TYPE_CHECKING:
 
 
 class OtherNodes:
-    """See the module. A run that fails on one of them fails here."""
+    """The handler node's side of the query protocol. A query that fails on another node is failed here too."""
 
     def __init__(self, *, cluster: ClusterService, runs: RunTable, name_of: Callable[[str], str]) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._runs = runs
         self._name_of = name_of
-        #: Cancellations that could not be sent, by node; they are sent when it is back.
+        #: Cancellations that could not be sent, by node. They are sent when the node reconnects.
         self._unsent: dict[str, deque[str]] = {}
 
     def register(self) -> None:
-        """Hear of failures, and of nodes that are back."""
+        """Register the handlers for failure reports and for nodes that reconnect."""
         self._transport.register(messages.FAILED, RunFailed, self._on_failed)
         self._transport.on_connect(self._on_connect)
 
     async def start(self, run: Run, others: Sequence[str], state_version: int) -> None:
-        """Give every other node its phases. Raises StaleRouting; another failure is the run's."""
+        """Send the plan to the other nodes so that they start their phases.
+
+        Raise StaleRouting if a node is unreachable, is stopping or lacks a shard. Any other failure is recorded on the
+        query.
+        """
         if not others:
             return
         request = StartRun(run_id=run.id, plan=messages.encode_plan(_for_others(run)), state_version=state_version)
@@ -76,7 +80,10 @@ class OtherNodes:
             raise stale[min(stale)]
 
     async def watch(self, run: Run, others: Sequence[str]) -> None:
-        """Ask the other nodes how their part goes: one that cannot reach this node cannot say that it failed."""
+        """Poll the other nodes until cancelled, and fail the query if it has failed on one of them.
+
+        A node that cannot reach this one cannot report its failure.
+        """
         while True:
             await trio.sleep(limits.RUN_WATCH_S)
             for node_id in others:
@@ -89,12 +96,12 @@ class OtherNodes:
                         timeout_s=limits.JOB_MESSAGE_TIMEOUT_S,
                     )
                 except (PeerUnavailable, RequestTimeout, CrateError):
-                    continue  # a broken connection fails the run by itself
+                    continue  # a broken connection fails the query anyway
                 if fate.failure is not None:
                     run.fail(error_from_wire(*fate.failure))
 
     def cancel(self, node_id: str, run_id: str) -> None:
-        """Now, or as soon as the node is connected again."""
+        """Ask a node to cancel a query, now or as soon as the node reconnects."""
         if not self._transport.notify(node_id, messages.CANCEL, CancelRun(run_id)):
             self._unsent.setdefault(node_id, deque(maxlen=limits.JOB_TOMBSTONES_MAX)).append(run_id)
 

@@ -1,4 +1,4 @@
-"""This node's part in the runs of other handlers: told to begin, it runs its phases and says so if they fail."""
+"""Runs this node's phases of queries that other nodes handle, and reports failures to the handler node."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 
 class Participation:
-    """See the module."""
+    """Serves other nodes' requests to start, cancel and check the phases of their queries on this node."""
 
     def __init__(self, *, cluster: ClusterService, copies: SearchableCopies, parts: NodeParts, runs: RunTable) -> None:
         self._cluster = cluster
@@ -35,7 +35,7 @@ class Participation:
         self._nursery: trio.Nursery | None = None
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Answer handlers; the phases run in this nursery."""
+        """Register the request handlers. Phases run as tasks in ``nursery``."""
         self._nursery = nursery
         self._transport.register(messages.START, StartRun, self._on_start)
         self._transport.register(messages.CANCEL, CancelRun, self._on_cancel)
@@ -43,19 +43,25 @@ class Participation:
         self._transport.on_disconnect(self._on_disconnect)
 
     def stop(self) -> None:
-        """Begin nothing new: the tasks of this node end, while the other nodes are still being told."""
+        """Refuse new queries. This node's tasks end before the other nodes have all learned that it is stopping."""
         self._nursery = None
 
     async def _on_start(self, source: str, request: StartRun) -> Started:
+        """Start this node's phases of another node's query, or reply with the shards that are missing here."""
         try:
             await self._cluster.wait_for(
                 lambda state: state.version >= request.state_version, timeout_s=limits.ROUTING_WAIT_S
             )
         except RequestTimeout:
-            # This node is cut off from the master; whether it holds the shards is seen below.
-            logger.warning("state %d asked for by a statement has not come", request.state_version)
+            # This node is cut off from the master. Whether it holds the shards is checked below.
+            logger.warning(
+                "timed out waiting for cluster state version %d, which a query from another node was planned with",
+                request.state_version,
+            )
         if not await self._transport.wait_connected(source, timeout_s=limits.JOB_MESSAGE_TIMEOUT_S):
-            raise NodeUnavailable(f"node [{self._parts.name_of(self._parts.node_id)}] cannot reach the node that asks")
+            raise NodeUnavailable(
+                f"node [{self._parts.name_of(self._parts.node_id)}] cannot reach the node that handles the statement"
+            )
         plan = messages.decode_plan(request.plan)
         shards, missing = resolve_shards(self._copies, plan.phases, self._parts.node_id)
         if not missing:
@@ -75,6 +81,7 @@ class Participation:
         return Started()
 
     async def _take_part(self, run: Run) -> None:
+        """Run this node's phases of a query, and notify the handler node if they fail."""
         has_ended = False
         try:
             with run.scope:
@@ -86,7 +93,8 @@ class Participation:
             self._runs.end(run)
             if run.error is not None:
                 name, message = error_to_wire(run.error)
-                # The handler may have a connection to this node although this one has none: then it asks (RunStatus).
+                # If this node has no connection to the handler node, the handler may still have one to it and polls
+                # with RunStatus.
                 self._transport.notify(
                     run.handler_id, messages.FAILED, RunFailed(run_id=run.id, name=name, message=message)
                 )

@@ -1,8 +1,8 @@
-"""The last phase when it only passes rows on: columns picked, rows skipped and counted, no engine.
+"""Runs a last phase that only selects columns and applies LIMIT and OFFSET, without the engine.
 
-In: the relation of a last phase. Out: a :class:`Passing` if the relation is nothing but ``Limit`` and projections of plain
-columns over one exchange input, else None. Such a phase need not wait for its input to be complete: the first rows reach
-the client early, and a LIMIT stops the senders as soon as it is reached.
+Such a pass-through phase consists of a ``Limit`` and projections of bare columns over one exchange input. It does not
+have to wait for its input to be complete, so the first rows reach the client early, and a LIMIT stops the senders as
+soon as it is reached.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ from cratepy.records import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Passing:
-    """``columns`` are positions in the exchange input, ``names`` the fields they become."""
+    """A pass-through phase. ``columns`` are indexes into the exchange input, and ``names`` are their output field
+    names.
+    """
 
     input: ExchangeInput
     columns: tuple[int, ...]
@@ -31,7 +33,7 @@ class Passing:
 
 
 def passing(relation: Relation) -> Passing | None:
-    """How the relation passes rows on; None if it computes anything."""
+    """Return the relation as a pass-through phase, or None if it computes anything."""
     limit: Limit | None = None
     projects: list[Project] = []
     below = relation
@@ -62,7 +64,7 @@ def _column_id(expression: Expression) -> int:
 
 
 class Passer:
-    """Applies a :class:`Passing` to batch after batch."""
+    """Applies a :class:`PassThrough` to a stream of batches, tracking the offset and limit."""
 
     def __init__(
         self, plan: Passing, context: StatementContext, deliver: Callable[[pa.RecordBatch], Awaitable[bool]]
@@ -76,7 +78,7 @@ class Passer:
         return self._left is None or self._left > 0
 
     async def give(self, batch: pa.RecordBatch) -> bool:
-        """Pass the batch on; False if no more rows are wanted."""
+        """Apply the offset, limit and projection to a batch and deliver it. Return False if no more rows are wanted."""
         if self._skip > 0:
             skipped = min(self._skip, batch.num_rows)
             self._skip -= skipped
@@ -90,7 +92,10 @@ class Passer:
 
 
 def limit_values(limit: Limit | None, context: StatementContext) -> tuple[int, int | None]:
-    """(rows to skip, rows to give or None for all). Raises BadRequest for negative numbers."""
+    """Evaluate a limit into (offset, count), where a count of None means all rows.
+
+    Raise BadRequest for a negative value.
+    """
     if limit is None:
         return 0, None
     expressions: Sequence[Expression] = [e for e in (limit.count, limit.offset) if e is not None]

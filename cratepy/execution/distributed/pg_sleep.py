@@ -1,7 +1,8 @@
-"""``pg_sleep``: the statement waits here, in trio, before its query runs.
+"""Computes how long a statement must wait for its ``pg_sleep`` calls.
 
-In: a plan. Out: the seconds to wait. No thread sleeps and the engine never does, so a KILL, a timeout or a client that went
-away ends the wait at once. A sleep counts once per statement, not once per row; one whose argument is a column does not wait.
+The statement waits in trio before its query runs. No thread sleeps, and neither does the engine, so a KILL, a timeout
+or a client disconnect ends the wait immediately. Each call counts once per statement, not once per row, and a call
+whose argument refers to a column does not wait.
 """
 
 from __future__ import annotations
@@ -20,18 +21,21 @@ from cratepy.model.relations import OutputColumn
 from cratepy.model.types import DataType
 
 _SLEEPERS: Final = frozenset({"pg_sleep"})
-#: What most of a plan consists of.
+#: The types that make up most of a plan and cannot contain a call.
 _WITHOUT_CALLS: Final = frozenset({str, int, bool, NoneType, DataType, OutputColumn, Column, Literal})
 
 
 class Sleeps:
-    """Remembers per plan which sleeps it calls: plans are cached, so the tree is walked once."""
+    """Finds the ``pg_sleep`` calls of a plan.
+
+    Plans are cached, so the result is cached and each plan is walked once.
+    """
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[QueryPlan, tuple[Expression, ...]]] = {}
 
     def seconds(self, plan: QueryPlan, context: StatementContext) -> float:
-        """How long the statement has to wait; 0 for all but a few."""
+        """Return the total number of seconds that the plan's ``pg_sleep`` calls ask for, or 0 if it has none."""
         known = self._known.get(id(plan))
         if known is None or known[0] is not plan:
             if len(self._known) >= limits.PLAN_CACHE_ENTRIES_MAX:
@@ -43,6 +47,7 @@ class Sleeps:
 
 
 def _arguments(node: Any) -> list[Expression]:
+    """Return the constant arguments of all ``pg_sleep`` calls in a plan node."""
     if isinstance(node, tuple | list):
         return [found for part in node for found in _arguments(part)]
     if type(node) in _WITHOUT_CALLS or not isinstance(node, msgspec.Struct):

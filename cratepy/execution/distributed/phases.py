@@ -1,10 +1,13 @@
-"""The phases of a run on one node: inputs → engine → output.
+"""Runs one node's phases of a query: collects each phase's inputs, runs the engine, and sends the output.
 
-In: a :class:`Run`. Out: rows in the streams of the next phases, or, for the last phase on the handler, in ``deliver``. Each
-phase is a task; the first that fails fails the run, and that cancels the others. A phase over exchange inputs starts the
-engine when they are complete: an engine whose threads wait for inputs that another fragment of the same engine still has to
-make can deadlock. This module is the job edge of the node: what a phase raises is turned into a CrateError here, and a bug
-is logged with its traceback.
+Rows go to the streams of the next phase or, for the last phase on the handler node, to ``deliver``. Each phase is a
+task. The first one that fails fails the query, which cancels the others.
+
+A phase starts the engine only when its exchange inputs are complete. The engine can deadlock if its threads wait for
+inputs that another fragment in the same engine has yet to produce.
+
+This module is the error boundary for jobs: an exception from a phase becomes a CrateError here, and a bug is logged
+with its traceback.
 """
 
 from __future__ import annotations
@@ -74,15 +77,15 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: Takes a batch of the last phase; False if the client wants no more.
+#: Receives a batch of the last phase. Returns False if the client wants no more rows.
 Deliver = Callable[[pa.RecordBatch], Awaitable[bool]]
-#: The same for a batch and the number of its partition.
+#: Receives a partition number and a batch. Returns False if no more rows are wanted.
 Take = Callable[[int, pa.RecordBatch], Awaitable[bool]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeParts:
-    """What phases work with on a node."""
+    """The node's services and limits that phases use."""
 
     node_id: str
     engine: Engine
@@ -100,6 +103,7 @@ class NodeParts:
     phase_values_here_max: int = limits.PHASE_VALUES_HERE_MAX
 
     def sources(self, run: Run) -> LocalSources:
+        """Return the local data sources that the query's fragments can read."""
         return LocalSources(
             node_id=self.node_id,
             shards=run.shards,
@@ -111,9 +115,11 @@ class NodeParts:
 
 
 async def run_phases(run: Run, parts: NodeParts, deliver: Deliver | None) -> None:
-    """Do this node's phases, inside ``run.scope``; what went wrong is in ``run.error`` afterwards.
+    """Run this node's phases of the query. Call this inside ``run.scope``; a failure is recorded in ``run.error``, not
+    raised.
 
-    ``deliver`` is the handler's. ``run.is_drained`` is set if all inputs of the last phase were read to their ends.
+    ``deliver`` is given only on the handler node. ``run.is_drained`` is set if the last phase read all its inputs to
+    the end.
     """
     mine = [phase for phase in run.plan.phases if parts.node_id in phase.nodes]
     async with trio.open_nursery() as nursery:
@@ -127,14 +133,14 @@ async def run_phases(run: Run, parts: NodeParts, deliver: Deliver | None) -> Non
                 if phase.output is None:
                     run.is_drained = is_drained
                     run.answer()
-                    nursery.cancel_scope.cancel()  # Whatever still runs here works for nobody.
+                    nursery.cancel_scope.cancel()  # The result is complete; stop the other phases.
 
         for phase in mine:
             nursery.start_soon(guarded, phase)
 
 
 def client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], str]) -> CrateError:
-    """What the client is told about an exception of a phase or statement. A bug is logged."""
+    """Convert an exception from a phase or statement into the error for the client. Log it if it is a bug."""
     cause = first_cause(raised)
     match cause:
         case CrateError():
@@ -146,25 +152,25 @@ def client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], str
         case RecursionError():
             return nested_too_deeply("the statement")
         case _:
-            logger.error("job %s failed by a bug", job_id, exc_info=raised)
+            logger.error("job %s failed with an internal error", job_id, exc_info=raised)
             return InternalError(f"internal error, see the log of the node for job {job_id}")
 
 
 def _stream_error(raised: BaseException, run: Run, parts: NodeParts) -> CrateError:
-    """What the readers of a phase's stream are told: the run's first error, which may be this very one.
+    """Fail the query if necessary, and return its first error, to be sent to the receivers of a phase's stream.
 
-    The word by stream may overtake the notice to the handler, so it has to be the same: the client hears why, not that
-    something was stopped because of it.
+    The error on the stream may arrive before the failure notification to the handler node, so the two must be the same.
+    The client then sees the cause, not a cancellation that followed from it.
     """
     if isinstance(raised, Exception):
         run.fail(client_error(raised, job_id=run.job_id, name_of=parts.name_of))
     elif not run.is_stopped and run.handler_id != parts.node_id:
-        run.fail(node_stops(parts.name_of(parts.node_id)))  # not cancelled by anybody: the node ends
+        run.fail(node_stops(parts.name_of(parts.node_id)))  # the node is stopping
     return run.error or JobKilled("Job killed.")
 
 
 async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver | None) -> bool:
-    """One phase; True if it read its exchange inputs to their ends."""
+    """Run one phase on this node. Return True if it read its exchange inputs to the end."""
     with contextlib.ExitStack() as stack:
         operation = stack.enter_context(
             parts.jobs.operation(
@@ -198,7 +204,8 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
                 senders = receivers[plan.input.phase]
                 if not _reads_system_tables(run.phase(plan.input.phase).relation):
                     return await pass_on(senders, passer.give)
-                # Short, and of nodes that may go at any time: as long as no row was given, it can be begun anew without.
+                # System tables are small and come from nodes that may leave at any time. Buffer them: until a row has
+                # been delivered, the query can be retried without a lost node.
                 buffer = _buffer(parts, operation, stack)
                 await collect_all([(sender, buffer) for sender in senders])
                 run.is_drained = True
@@ -226,6 +233,8 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
 def _outbox(
     output: Output, receivers: Sequence[str], key: str, run: Run, parts: NodeParts, operation: Operation
 ) -> contextlib.AbstractAsyncContextManager[Outbox]:
+    """Open a phase's outgoing streams, counting the bytes sent in the node operation."""
+
     def on_sent(size: int) -> None:
         operation.bytes_sent += size
 
@@ -242,6 +251,7 @@ def _outbox(
 
 
 def _rivals(phase: Phase, run: Run, parts: NodeParts, operation: Operation, stack: contextlib.ExitStack) -> RivalNodes:
+    """Set up the streams over which the nodes of a top-k phase exchange their sort keys."""
     keys = {node: f"{stream_key(run.id, phase=phase.id, sender=node)}/keys" for node in phase.nodes}
     own = keys.pop(parts.node_id)
     receivers = [stack.enter_context(contextlib.closing(parts.streams.accept_stream(key))) for key in keys.values()]
@@ -250,6 +260,8 @@ def _rivals(phase: Phase, run: Run, parts: NodeParts, operation: Operation, stac
 
 
 def _counting(deliver: Deliver, operation: Operation) -> Deliver:
+    """Wrap ``deliver`` so that it counts the delivered rows in the node operation."""
+
     def counted(batch: pa.RecordBatch) -> Awaitable[bool]:
         operation.rows_given += batch.num_rows
         return deliver(batch)
@@ -258,7 +270,7 @@ def _counting(deliver: Deliver, operation: Operation) -> Deliver:
 
 
 def _accept(phase: Phase, run: Run, parts: NodeParts, stack: contextlib.ExitStack) -> dict[int, list[Receiver]]:
-    """The streams of each phase this one reads from; closed with the stack."""
+    """Accept the streams that this phase reads, grouped by sending phase. ``stack`` closes them."""
     receivers: dict[int, list[Receiver]] = {}
     for leaf in leaves(phase.relation):
         if isinstance(leaf, ExchangeInput) and leaf.phase not in receivers:
@@ -278,7 +290,7 @@ async def _inputs(
     operation: Operation,
     stack: contextlib.ExitStack,
 ) -> list[FragmentInput]:
-    """All inputs of the fragment, complete, in the engine's order."""
+    """Read or receive all inputs of the phase's fragment completely, and return them in the engine's order."""
     if run.ready_inputs is not None:
         return run.ready_inputs
     wanted = leaves(phase.relation)
@@ -291,7 +303,7 @@ async def _inputs(
     inputs = []
     for leaf in wanted:
         if isinstance(leaf, ExternalScan):
-            # Of rows that are only passed on people expect the order of the file, which several threads would lose.
+            # Users expect rows that are neither aggregated nor sorted in file order, which parallel reading would lose.
             is_alone = len(wanted) == 1 and not has_repeated_part(phase.relation)
             files = None
             if _is_aggregated(phase.relation):
@@ -316,7 +328,7 @@ async def _read_external(
 def _buffer(
     parts: NodeParts, operation: Operation, stack: contextlib.ExitStack, memory_bytes: int | None = None
 ) -> BatchBuffer:
-    """Room for rows that wait; closed with the stack."""
+    """Create a buffer for batches that spills to disk. ``stack`` closes it."""
     buffer = BatchBuffer(
         workers=parts.workers,
         spill_path=parts.spill_path,
@@ -329,6 +341,7 @@ def _buffer(
 
 
 def _is_aggregated(relation: Relation) -> bool:
+    """Return True if the relation contains an aggregation or a sort."""
     return isinstance(relation, Aggregation | Sort) or any(map(_is_aggregated, children(relation)))
 
 
@@ -337,7 +350,7 @@ def _reads_system_tables(relation: Relation) -> bool:
 
 
 async def read_local(wanted: Sequence[Leaf], phase: Phase, run: Run, parts: NodeParts) -> list[FragmentInput]:
-    """The inputs of the local leaves, read on one worker thread."""
+    """Read the inputs of the leaves that scan local shards or system tables, all on one worker thread."""
     local = [leaf for leaf in wanted if not isinstance(leaf, ExchangeInput | ExternalScan)]
     if not local:
         return []
@@ -359,7 +372,7 @@ async def _compute(
     stack: contextlib.ExitStack,
     take: Take,
 ) -> None:
-    """Run the fragment and give its batches to ``take`` until that returns False."""
+    """Run the phase's fragment and pass its batches to ``consume``, until that returns False."""
     context = run.plan.context
     rivals = _rivals(phase, run, parts, operation, stack) if has_rivals(phase, run.plan) else None
     relation, inputs = await narrowed(
@@ -409,16 +422,17 @@ async def _compute(
 
 
 def _partitioning(phase: Phase, run: Run) -> Partitioning | None:
+    """Return how the phase's output is hash-partitioned, or None if it is not or there is only one receiver."""
     if not isinstance(phase.output, HashPartition) or (count := len(run.phase(phase.output.phase).nodes)) == 1:
         return None
-    # Both sides of a join have keys of the same kinds, and so the same hash.
+    # Both sides of a join have keys of the same kinds, so they choose the same hash function.
     kinds = {column.type.kind for column in output_columns(phase.relation) if column.id in phase.output.keys}
     is_engines = run.plan.has_current_nodes and "text" in kinds and kinds <= IDENTICAL_KINDS
     return Partitioning(phase.output.keys, count, by_engine=is_engines)
 
 
 def operation_name(relation: Relation) -> str:
-    """What sys.operations calls the phase; CrateDB's words: collect, merge, hash_join."""
+    """Return the phase's name in sys.operations: collect, join, merge or values, following CrateDB's terms."""
     operators = [relation]
     for operator in operators:
         operators.extend(children(operator))

@@ -1,4 +1,4 @@
-"""What the phases of an EXPLAIN ANALYZE did on each node, kept there until its handler asks."""
+"""Records the metrics of each EXPLAIN ANALYZE phase on the node that ran it, until the handler node collects them."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ PROFILE: Final = "jobs/profile"
 
 
 class Profile(msgspec.Struct, frozen=True):
-    """The request, without lines, and the reply."""
+    """Both the request for a job's profile (with no lines) and the reply."""
 
     job_id: str
     lines: tuple[str, ...] = ()
 
 
 class Profiles:
-    """One per node; on the event loop."""
+    """Stores the EXPLAIN ANALYZE output lines of this node's phases, by job. One per node; use it on the event loop."""
 
     def __init__(self) -> None:
         self._lines: dict[str, list[str]] = {}
@@ -38,6 +38,7 @@ class Profiles:
 
     @contextlib.contextmanager
     def measuring(self, title: str, operation: Operation, clock: Clock) -> Iterator[None]:
+        """Measure the phase that runs in the ``with`` block, and store its profile lines under its job."""
         frames: list[Any] = []
         began, before = clock.monotonic(), FRAMES.set(frames)
         try:
@@ -50,13 +51,14 @@ class Profiles:
                 f"read={operation.rows_read} rows, sent={operation.bytes_sent} bytes"
                 + (f", spilled={operation.bytes_spilled} bytes" if operation.bytes_spilled else "")
             )
-            # What has failed has no plan to ask.
+            # A failed phase has no execution plan to read metrics from.
             if not isinstance(sys.exception(), Exception):
                 lines += [line for frame in frames for line in frame_lines(*frame)]
             if len(self._lines) > limits.PROFILES_MAX:
                 del self._lines[next(iter(self._lines))]
 
     async def gathered(self, job_id: str, plan: QueryPlan, cluster: ClusterService) -> list[str]:
+        """Fetch and return a job's profile lines from all nodes that ran its phases, including this one."""
         lines: list[str] = []
         phases = [phase for one in (plan, *(sub.plan for sub in plan.subplans)) for phase in one.phases]
         for node_id in sorted({node_id for phase in phases for node_id in phase.nodes} - {cluster.node_id}):
@@ -71,4 +73,5 @@ class Profiles:
         return [*lines, *self._take(job_id).lines]
 
     def _take(self, job_id: str) -> Profile:
+        """Remove and return this node's profile of the job."""
         return Profile(job_id, tuple(self._lines.pop(job_id, ())))

@@ -1,11 +1,11 @@
-"""Queries on their handler: subqueries first, then the phases on all nodes, rows to whoever reads.
+"""Executes a query on its handler node: first its subqueries, then its phases on all nodes.
 
-In: a job and a QueryPlan. Out: a :class:`Result`. One request per node carries all its phases; rows flow through streams; word
-of failures and cancellations goes by notice. What a node cannot start because it does not hold a shard (any more) is raised
-as StaleRouting before any row was delivered, so that the statement can be compiled again and repeated (see ``service``).
+One request per node carries all of that node's phases. Rows flow through streams, and failures and cancellations are
+sent as notifications. If a node cannot start because it no longer holds a shard, StaleRouting is raised before any row
+is delivered, so that the statement can be recompiled and retried (see ``service``).
 
-A query with one phase on this node and few rows needs none of that: it runs in the caller's task and answers with the
-batches themselves.
+A query with a single local phase and few rows skips all this: it runs in the caller's task and returns its batches
+directly.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 
 
 class QueryRunner:
-    """Runs queries as their handler."""
+    """Executes the queries for which this node is the handler node."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore, parts: NodeParts, runs: RunTable) -> None:
         self._cluster = cluster
@@ -72,7 +72,7 @@ class QueryRunner:
         self._sleeps = Sleeps()
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Answer other nodes; tasks of queries live in this nursery."""
+        """Register the handlers for other nodes' requests. Query tasks run in ``nursery``."""
         self._nursery = nursery
         self.key_reads.register()
         self._counts.register()
@@ -81,7 +81,7 @@ class QueryRunner:
         self._participation.start(nursery)
 
     def stop(self) -> None:
-        """Take part in nothing new: the tasks of this node end, while the other nodes are still being told."""
+        """Refuse new queries. This node's tasks end before the other nodes have all learned that it is stopping."""
         self._nursery = None
         self._participation.stop()
 
@@ -96,13 +96,12 @@ class QueryRunner:
         may_give_rows: bool = False,
         materialized: dict[int, MaterializedRows] | None = None,
     ) -> Result:
-        """Run the query as part of the job; returns when the first rows are there or it is known that there are none.
+        """Run a query as part of the job, and return when its first rows are available or it is known to have none.
 
-        With ``may_give_rows`` a short answer may come as ``rows``. A subplan gets the rows of the WITH queries that
-        have been ``materialized`` before it.
+        With ``allow_tuple_rows``, a small result may be returned as ``rows`` instead of batches. A subplan can read the
+        WITH queries that were ``materialized`` before it. ``on_end`` is called exactly once, even if this raises.
 
-        ``on_end`` is called exactly once, also if this raises. Raises StaleRouting if it could not be started for that
-        reason, and the CrateError of whatever failed before the first row.
+        Raise StaleRouting if stale routing prevented the start, or the CrateError of any failure before the first row.
         """
         try:
             with job.scope():
@@ -156,7 +155,9 @@ class QueryRunner:
         state_version: int,
         materialized: dict[int, MaterializedRows],
     ) -> StatementContext:
-        """Add the rows of the plan's WITH queries to ``materialized``, and return a context with its subqueries' values."""
+        """Run the plan's subplans. Add the rows of its WITH queries to ``materialized``, and return a context with its
+        subqueries' values.
+        """
         run = partial(
             self.query, job, state_version=state_version, on_end=lambda _error, _rows: None, materialized=materialized
         )
@@ -166,7 +167,7 @@ class QueryRunner:
                 continue
             kept = job.materialized if subplan.kind == MATERIALIZED_FOR_STEPS else materialized
             if subplan.slot not in kept:
-                # All WITH queries of a statement share one bound, however many there are.
+                # All WITH queries of a statement share one memory limit.
                 memory_bytes = parts.exchange_memory_bytes // len(plan.subplans)
                 buffer = BatchBuffer(workers=parts.workers, spill_path=parts.spill_path, memory_bytes_max=memory_bytes)
                 kept[subplan.slot] = await materialize(await run(subplan.plan, context), buffer)
@@ -174,7 +175,10 @@ class QueryRunner:
         return await with_subqueries(plan, context, run)
 
     async def _read_directly(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
-        """The rows of a plan whose leaf needs no phases; None for any other."""
+        """Execute a key lookup or a table row count, which need no phases, and return its rows.
+
+        Return None for any other plan.
+        """
         leaf = direct_leaf(plan)
         match leaf:
             case KeyRead():
@@ -186,10 +190,11 @@ class QueryRunner:
                 return None
 
     async def count(self, table: RowCount) -> int:
-        """How many rows the table has as of its last refresh. Raises RelationUnknown, ShardUnavailable."""
+        """Return the table's row count as of its last refresh. Raise RelationUnknown or ShardUnavailable."""
         return await self._counts.count(table)
 
     def _told(self, raised: Exception, job: Job) -> Exception:
+        """Convert an exception into the error for the client, except StaleRouting, which the caller retries."""
         if isinstance(raised, StaleRouting):
             return raised
         return client_error(raised, job_id=job.context.job_id, name_of=self._parts.name_of)
@@ -197,6 +202,9 @@ class QueryRunner:
     def _new_run(
         self, job: Job, plan: QueryPlan, context: StatementContext, materialized: dict[int, MaterializedRows]
     ) -> Run:
+        """Create the state for one execution: prune partitions, look up local shards, and adapt the plan to the oldest
+        node.
+        """
         phases = needed_phases(plan.phases, self._cluster.state, context)
         shards, missing = resolve_shards(self._copies, phases, self._parts.node_id)
         if missing:
@@ -213,7 +221,11 @@ class QueryRunner:
         )
 
     async def _run_short(self, run: Run) -> Ran:
-        """The answer of a query that is one short phase on this node; without one its inputs are kept in the run."""
+        """Try to run a query that is one small local phase in the caller's task.
+
+        If the returned result has neither rows nor batches, the query must run as a stream. Inputs that were already
+        read are then kept in ``run``.
+        """
         if len(run.plan.phases) != 1 or run.plan.context.is_profiled:
             return Ran()
         phase = run.plan.phases[0]
@@ -253,7 +265,7 @@ class QueryRunner:
             self._runs.end(run)
 
     async def _drive(self, job: Job, run: Run, state_version: int, stream: QueryStream) -> None:
-        """The task of a query: everything until its stream has ended."""
+        """Run a query as a task, and end its stream with the outcome."""
         error: Exception | None = JobKilled("Job killed. The node is shutting down")
         try:
             with stream.scope, job.scope():
@@ -265,6 +277,7 @@ class QueryRunner:
             stream.end(error)
 
     async def _run(self, run: Run, state_version: int, stream: QueryStream) -> None:
+        """Run the query's phases on all nodes, deliver its rows to ``stream``, and raise its error if it fails."""
         others = sorted(run.node_ids - {self._parts.node_id})
         self._runs.add(run)
         try:
@@ -280,7 +293,7 @@ class QueryRunner:
                 for node_id in others:
                     self._others.cancel(node_id, run.id)
         if isinstance(run.error, NodeUnavailable) and not stream.rows:
-            # Nobody has seen a row yet: the statement can begin anew with the nodes that are there.
+            # The client has not seen a row yet, so the statement can be retried on the remaining nodes.
             raise Unroutable(run.error, nodes=[node_id for node_id in others if not self._transport.connected(node_id)])
         if isinstance(run.error, ShardFailed | ShardUnavailable) and not stream.rows:
             raise failed_or_elsewhere(run.error, run.plan.phases, self._cluster.state)
@@ -289,13 +302,16 @@ class QueryRunner:
         await stream.release()
 
     async def _run_watched(self, run: Run, others: list[str], stream: QueryStream) -> None:
+        """Run the local phases while polling the other nodes for failures, holding the first rows back for a possible
+        retry.
+        """
         failure: Exception | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._others.watch, run, others)
             nursery.start_soon(stream.release, limits.RESULT_HELD_S)
             try:
                 await run_phases(run, self._parts, stream.deliver_later)
-            except Exception as raised:  # raised below as it is: the nursery would wrap it
+            except Exception as raised:  # re-raised below, because the nursery would wrap it
                 failure = raised
             nursery.cancel_scope.cancel()
         if failure is not None:

@@ -1,4 +1,4 @@
-"""The rows of a query on their way from its task to whoever reads them."""
+"""Carries a query's rows from the task that runs it to the code that reads its result."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ import trio
 
 from cratepy import limits
 
-#: Told when a query's stream has ended: why (None: well, or not wanted any more), and how many rows it gave.
+#: Called when a query's stream ends, with the error (None on success, or if the rows are no longer wanted) and the
+#: number of rows delivered.
 OnEnd = Callable[[Exception | None, int], None]
 
 
 class QueryStream:
-    """The rows of a query that runs in a task of its own; the BatchSource of a Result."""
+    """The batches of a query that runs in its own task. It is the BatchSource of a Result."""
 
     def __init__(self, on_end: OnEnd) -> None:
         self.scope = trio.CancelScope()
@@ -30,9 +31,9 @@ class QueryStream:
         self._releasing = trio.Lock()
 
     async def deliver_later(self, batch: pa.RecordBatch) -> bool:
-        """:meth:`deliver`, but the first rows wait for :meth:`release` or for many more.
+        """Deliver a batch, but hold the first ones back until :meth:`release` is called or too many have accumulated.
 
-        As long as nobody has seen a row, a query that loses a node can begin anew with other copies.
+        As long as the client has seen no row, a query that loses a node can be retried on other shard copies.
         """
         self._held.append(batch)
         self._held_rows += batch.num_rows
@@ -46,7 +47,7 @@ class QueryStream:
         return True
 
     async def release(self, after_s: float = 0.0) -> None:
-        """Deliver what is held, and hold nothing from then on."""
+        """After ``after_s`` seconds, deliver the held batches and stop holding any back."""
         if after_s:
             await trio.sleep(after_s)
         self._is_released = True
@@ -61,7 +62,7 @@ class QueryStream:
         return True
 
     def end(self, error: Exception | None) -> None:
-        """The task is done; batches delivered before can still be read, unless it failed."""
+        """Mark the query's task as finished. Batches already delivered can still be read, unless it failed."""
         self._error = error
         self._send.close()
         self._ended.set()

@@ -1,7 +1,8 @@
-"""The round in which the nodes of a top-k phase tell each other the keys of their candidates (:mod:`cratepy.execution.access.late_reading`).
+"""Exchanges the sort keys of candidate rows between the nodes of a top-k phase (see
+:mod:`cratepy.execution.access.late_reading`).
 
-Every node of the phase ends a stream to every other, with keys or without: one that has few rows anyway abstains. Keys that are missing
-only make the others keep more rows, and the handler sorts what it gets once more.
+Every node of the phase ends one stream to each other node, with or without keys; a node that has few rows anyway sends
+none. Missing keys only make the other nodes keep more rows, and the handler node sorts the result again.
 """
 
 from __future__ import annotations
@@ -21,12 +22,15 @@ from cratepy.execution.engine.trees import limit_end, named_columns
 from cratepy.model.plan import Phase
 from cratepy.model.relations import Limit, Project, Scan, Sort, output_columns
 
-#: A round takes as long as reading and sending so many values on each node.
+#: An exchange of keys takes as long as reading and sending this many values on each node.
 _VALUES_MIN: Final = 2_048
 
 
 def has_rivals(phase: Phase, plan: RunPlan) -> bool:
-    """The same on all nodes. A limit in a phase of several nodes is always a part of one on the handler."""
+    """Return True if the nodes of this phase exchange top-k sort keys. Every node reaches the same decision.
+
+    A limit in a phase on several nodes is always a partial one, and the handler node applies the final limit.
+    """
     relation = phase.relation
     while isinstance(relation, Project):
         relation = relation.child
@@ -39,7 +43,10 @@ def has_rivals(phase: Phase, plan: RunPlan) -> bool:
 
 
 class RivalNodes:
-    """``opened`` gives the streams to the others, ``receivers`` are theirs."""
+    """The streams to and from the other nodes of a top-k phase.
+
+    ``open_outbox`` opens the streams to them, and ``receivers`` are the streams from them.
+    """
 
     def __init__(
         self,
@@ -58,20 +65,21 @@ class RivalNodes:
             found.append(batch)
             return True
 
-        # At the same time: long keys may be more than a stream takes before it is read.
+        # Send and receive concurrently: long keys may exceed what a stream accepts before it is read.
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._tell, keys)
             await pass_on(self._receivers, keep)
         return found
 
     async def abstain(self) -> None:
-        """Unless it has compared."""
+        """End the streams without sending any keys, unless the keys were already exchanged."""
         if not self._has_told:
             for receiver in self._receivers:
                 receiver.close()
             await self._tell(None)
 
     async def _tell(self, keys: pa.RecordBatch | None) -> None:
+        """Send the keys, if any, to the other nodes and end the streams."""
         self._has_told = True
         async with self._opened() as box:
             if keys is not None:

@@ -1,8 +1,10 @@
-"""A run: one node's part in one execution of a query plan, and the runs a node takes part in.
+"""Holds one node's state for each execution of a query plan (a "run"), and the registry of those executions.
 
-In: a plan and the shards it reads here. Out: a scope to cancel and the first error. The handler has a run, too; a run whose
-handler is another node is told to stop by message, or when that node is lost. Runs that have ended leave a tombstone, so
-that a start that arrives after its cancellation does nothing (``limits.JOB_TOMBSTONES_MAX``, the oldest go first).
+The state includes the plan, the local shards it reads, a cancel scope and the first error. The handler node has such a
+state too. On other nodes the query is stopped by a message from the handler node, or when that node is lost.
+
+A query that has ended leaves a tombstone, so that a start request that arrives after its cancellation does nothing. The
+oldest tombstones are dropped beyond ``limits.JOB_TOMBSTONES_MAX``.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, kw_only=True)
 class Run:
-    """Mutable on purpose: ``error`` and ``is_stopped`` are its life."""
+    """One node's state for one execution of a query plan. ``error`` and ``is_stopped`` change as it runs."""
 
     id: str
     handler_id: str
@@ -37,12 +39,12 @@ class Run:
     shards: Shards
     #: The rows of the statement's materialized WITH queries; only the handler node has them.
     materialized: Mapping[int, MaterializedRows] = field(default_factory=dict)
-    #: Inputs of the only phase, if they have been read already.
+    #: The inputs of the only phase, if they have already been read.
     ready_inputs: list[FragmentInput] | None = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     error: CrateError | None = None
     is_stopped: bool = False
-    #: The last phase has read all its inputs to their ends, so no other node has work left.
+    #: True once the last phase has read all its inputs to the end, so that no other node has work left.
     is_drained: bool = False
 
     @property
@@ -64,27 +66,27 @@ class Run:
         raise AssertionError(f"run {self.id} has no phase {phase_id}")
 
     def answer(self) -> None:
-        """The rows are complete: whatever fails from now on has nothing to do with them."""
+        """Mark the result as complete, so that later failures are ignored."""
         self.is_stopped = True
 
     def fail(self, error: CrateError) -> None:
-        """Stop the run for this reason; the first reason stays."""
+        """Stop the query with this error, unless it has already been stopped."""
         if not self.is_stopped:
             self.error = error
         self.stop()
 
     def stop(self) -> None:
-        """Stop the run without a reason of its own: its rows are not wanted any more."""
+        """Stop the query without an error, because its rows are no longer wanted."""
         self.is_stopped = True
         self.scope.cancel()
 
 
 class RunTable:
-    """The runs of one node by id, and the tombstones of those that ended."""
+    """The queries running on this node by run id, and tombstones for those that have ended."""
 
     def __init__(self) -> None:
         self._runs: dict[str, Run] = {}
-        #: What the run failed with, None if it did not.
+        #: The error of each ended query, or None if it did not fail.
         self._tombstones: dict[str, CrateError | None] = {}
         self._one_ended = trio.Event()
 
@@ -102,10 +104,11 @@ class RunTable:
         return self._runs.get(run_id)
 
     def is_dead(self, run_id: str) -> bool:
+        """Return True if the query has ended, or was cancelled before it started."""
         return run_id in self._tombstones
 
     def stop(self, run_id: str) -> None:
-        """Stop the run, or see to it that it never starts."""
+        """Stop the query, or prevent it from starting if it has not started yet."""
         run = self._runs.get(run_id)
         if run is None:
             self._bury(run_id, None)
@@ -113,26 +116,26 @@ class RunTable:
             run.stop()
 
     def on_node_lost(self, node_id: str, *, own_id: str, name_of: Callable[[str], str]) -> None:
-        """Runs of a lost handler are over; runs handled here that need the lost node have failed."""
+        """Fail the queries that the lost node handled, and those handled here that still need it."""
         for run in list(self._runs.values()):
             if run.handler_id == node_id:
-                run.fail(node_lost(name_of(node_id)))  # Others who still have the handler are told this, too.
+                run.fail(node_lost(name_of(node_id)))  # Reported to the other nodes too.
             elif run.handler_id == own_id and node_id in run.node_ids and not run.is_drained:
                 run.fail(node_lost(name_of(node_id)))
 
     async def wait_unread(self, table_uuid: str) -> None:
-        """Return when no run reads the table's shards here."""
+        """Wait until no query reads this table's shards on this node."""
         while any(table_uuid in run.table_uuids for run in self._runs.values()):
             await self._one_ended.wait()
 
     async def wait_ended(self) -> None:
-        """Return when the runs that there are now have ended."""
+        """Wait until the queries that are running now have ended."""
         running = list(self._runs)
         while any(run_id in self._runs for run_id in running):
             await self._one_ended.wait()
 
     async def wait_released(self, copy: Shard) -> None:
-        """Return when no run reads this copy here."""
+        """Wait until no query reads this shard copy."""
         while any(run.shards.get((copy.table_uuid, copy.shard)) is copy for run in self._runs.values()):
             await self._one_ended.wait()
 
@@ -140,7 +143,7 @@ class RunTable:
         return len(self._runs)
 
     def failure(self, run_id: str) -> CrateError | None:
-        """What a run that has ended failed with."""
+        """Return the error of a query that has ended, or None if it did not fail or is unknown."""
         return self._tombstones.get(run_id)
 
     def _bury(self, run_id: str, error: CrateError | None) -> None:

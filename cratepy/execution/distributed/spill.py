@@ -1,8 +1,8 @@
-"""Rows that wait for a phase to start: in memory up to a bound, then in a file.
+"""Buffers the rows that wait for a phase to start: in memory up to a limit, then in a spill file.
 
-In: batches, in order. Out: the same batches. The file is an Arrow IPC stream that has no name on disk from the start, so
-nothing is left behind however the process ends; it is memory-mapped for reading, so its rows are not copied back to the
-heap. The bound of the file is ``limits.EXCHANGE_FILE_BYTES_MAX``; over it the statement fails with CircuitBreaking.
+Batches are returned in the order they were added. The file is an Arrow IPC stream that never has a name on disk, so
+nothing is left behind however the process ends. It is memory-mapped for reading, so its rows are not copied back to the
+heap. If it would exceed ``limits.EXCHANGE_FILE_BYTES_MAX``, the statement fails with CircuitBreaking.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ from cratepy.model.relations import OutputColumn
 
 
 class BatchBuffer:
-    """Batches of one schema. One task adds at a time; :meth:`close` is the owner's to call."""
+    """A buffer of batches with one schema that spills to disk.
+
+    Only one task may add at a time, and the owner must call :meth:`close`.
+    """
 
     def __init__(
         self,
@@ -47,7 +50,7 @@ class BatchBuffer:
         self.file_bytes = 0
 
     async def add(self, batch: pa.RecordBatch) -> None:
-        """Keep the batch. Raises CircuitBreaking or DiskFull if it fits nowhere."""
+        """Append a batch. Raise CircuitBreaking or DiskFull if it fits neither in memory nor on disk."""
         size = batch_bytes(batch)
         if self._writer is None and self.memory_bytes + size <= self._memory_bytes_max:
             self._batches.append(batch)
@@ -64,18 +67,22 @@ class BatchBuffer:
         self._on_spill(size)
 
     async def batches(self) -> list[pa.RecordBatch]:
-        """All batches in the order they came; nothing can be added afterwards."""
+        """Return all batches in the order they were added. Nothing may be added afterwards."""
         if self._writer is not None:
             self._batches = self._batches + await self._workers.files(self._read)
             self._writer = None
         return self._batches
 
     async def as_input(self, columns: tuple[OutputColumn, ...]) -> FragmentInput:
-        """The same for the engine. It copies those buffers of a mapped batch that are not aligned, so it gets one at a time."""
+        """Return all batches as an engine input.
+
+        Spilled batches are streamed one at a time, because the engine copies the unaligned buffers of a memory-mapped
+        batch.
+        """
         return FragmentInput(columns, [await self.batches()], is_streamed=self.file_bytes > 0)
 
     def close(self) -> None:
-        """Let go of memory and file; batches given out stay readable."""
+        """Release the memory and the spill file. Batches that were already returned stay readable."""
         self._batches = []
         if self._file is not None:
             self._file.close()

@@ -1,7 +1,9 @@
-"""Groups that do not fit the memory: their rows go into files by the hash of the keys, and each file is grouped by itself.
+"""Runs an aggregation whose groups do not fit in memory: hash-partitions its input into files and aggregates each file
+separately.
 
-The engine's own way is to sort its groups and merge the runs, on one thread, which takes several times as long. That is left for a file
-that still has too many groups. (Partitioning as in the GRACE join: Kitsuregawa, Tanaka and Moto-oka, 1983.)
+The engine's own spilling sorts the groups and merges the sorted runs on one thread, which takes several times as long.
+It is used only for a partition that still has too many groups. (Partitioning as in the GRACE join: Kitsuregawa, Tanaka
+and Moto-oka, 1983.)
 """
 
 from __future__ import annotations
@@ -44,7 +46,9 @@ from cratepy.model.types import BIGINT, IDENTICAL_KINDS
 
 
 def spillable_grouping(relation: Relation) -> Aggregation | None:
-    """An aggregation that can be done in parts, with no such one below it."""
+    """Return an aggregation that can be computed partition by partition and has no other such aggregation below it, or
+    None.
+    """
     if has_repeated_part(relation):
         return None
     found = [
@@ -56,7 +60,10 @@ def spillable_grouping(relation: Relation) -> Aggregation | None:
 
 
 class SpilledGroups:
-    """Of one phase. ``new_buffer`` gives room for rows, in memory up to so many bytes, which lasts as long as the phase."""
+    """Computes one phase's aggregation through spill files.
+
+    ``new_buffer(n)`` creates a buffer that keeps up to n bytes in memory and lives as long as the phase.
+    """
 
     def __init__(
         self, context: StatementContext, *, engine: Engine, workers: Workers, new_buffer: Callable[[int], BatchBuffer]
@@ -67,7 +74,10 @@ class SpilledGroups:
     async def without(
         self, grouping: Aggregation, relation: Relation, inputs: Sequence[FragmentInput]
     ) -> tuple[Relation, list[FragmentInput]]:
-        """The same fragment with the groups as an input."""
+        """Compute ``grouping`` partition by partition.
+
+        Return the fragment and its inputs, with the result as an input in its place.
+        """
         first = _inputs_before(relation, grouping)
         end = first + len(leaves(grouping))
         replaced, step = _of_each_part(relation, grouping, self._context)
@@ -83,7 +93,8 @@ class SpilledGroups:
         async with self._engine.partitioning_turn:
             parts = await self._partitioned(rows, inputs[first:end], _hashed_keys(grouping))
             with contextlib.ExitStack() as stack:
-                stack.callback(FRAMES.reset, FRAMES.set(None))  # EXPLAIN ANALYZE would show the same for every part.
+                # EXPLAIN ANALYZE would repeat itself for each partition.
+                stack.callback(FRAMES.reset, FRAMES.set(None))
                 for part in parts:
                     await self._run(step, await part.as_input(columns), groups)
                     part.close()
@@ -93,6 +104,7 @@ class SpilledGroups:
     async def _partitioned(
         self, rows: Relation, inputs: Sequence[FragmentInput], keys: tuple[int, ...]
     ) -> list[BatchBuffer]:
+        """Run ``rows`` and write its output to spill files by the hash of ``keys``. Return the non-empty partitions."""
         parts = [self._new_buffer(0) for _ in range(limits.GROUP_PARTS)]
         held: list[pa.RecordBatch] = []
         size = 0
@@ -110,33 +122,39 @@ class SpilledGroups:
                     held, size = [], 0
                     if sum(part.file_bytes for part in parts) > limits.EXCHANGE_FILE_BYTES_MAX:
                         raise CircuitBreaking(
-                            f"[groups] Data too large: their rows would need more than the limit of [{limits.EXCHANGE_FILE_BYTES_MAX}b] on disk "
-                            "(they do not fit the memory: see the setting memory.limit)"
+                            f"[groups] Data too large: their rows would need more than the limit of [{limits.EXCHANGE_FILE_BYTES_MAX}b] on disk (they do not fit the memory: see the setting memory.limit)"
                         )
                 if item is None:
                     return [part for part in parts if part.file_bytes]
 
     async def _run(self, step: Relation, given: FragmentInput, groups: BatchBuffer) -> None:
+        """Aggregate one partition and append the result to ``groups``."""
         async with self._engine.open(step, [given], self._context) as stream:
             while item := await stream.receive():
-                # Else it would keep all texts of its part's groups.
+                # Without compaction the batch would retain the strings of all groups in its partition.
                 await groups.add(await self._workers.compute(compact, item[1]))
 
 
 def _multiplies(operator: Relation) -> bool:
-    """Whether it may give far more rows than it reads: the disk would have to hold them all, however few their groups."""
+    """Return True if the operator may output far more rows than it reads.
+
+    The disk would have to hold them all, however few groups they form.
+    """
     if isinstance(operator, Join):
         return not operator.follows_key and operator.kind not in ("semi", "anti")
     return isinstance(operator, ProjectSet | TableFunction)
 
 
 def _hashed_keys(grouping: Aggregation) -> tuple[int, ...]:
-    """Some are enough: they bring every group together."""
+    """Return the ids of the grouping keys that can be hashed for partitioning.
+
+    Any subset of the keys keeps each group together.
+    """
     return tuple(key.id for key in grouping.keys if key.expression.type.kind in IDENTICAL_KINDS)
 
 
 def _grouped_rows(grouping: Aggregation) -> Project:
-    """The keys, and the columns that are aggregated."""
+    """Return the aggregation's input, projected to its keys and the columns that it aggregates."""
     named = named_columns(Aggregation(ExchangeInput(0, ()), (), grouping.aggregates)) - {
         key.id for key in grouping.keys
     }
@@ -146,7 +164,10 @@ def _grouped_rows(grouping: Aggregation) -> Project:
 
 
 def _of_each_part(relation: Relation, grouping: Aggregation, context: StatementContext) -> tuple[Relation, Relation]:
-    """The operator whose rows are kept, and what gives those of one part: with filters above the groups, and their first few only."""
+    """Return the operator to replace with buffered rows, and the plan that computes those rows for one partition.
+
+    That plan includes the filters and projections above the aggregation, and a top-k if one follows.
+    """
     parents = {id(child): node for node in nodes(relation) for child in children(node)}
     top: Relation = grouping
     while isinstance(above := parents.get(id(top)), Filter | Project) and output_columns(above):
@@ -160,18 +181,19 @@ def _of_each_part(relation: Relation, grouping: Aggregation, context: StatementC
 
 
 def _inputs_before(relation: Relation, wanted: Relation) -> int:
-    """How many leaves stand to the left of an operator."""
+    """Return the number of input leaves to the left of the operator ``wanted``."""
     found = list(nodes(relation))
     place = next(place for place, node in enumerate(found) if node is wanted)
     return sum(len(leaves(node)) for node in found[:place] if not children(node))
 
 
 def _with(relation: Relation, old: Relation, new: Relation) -> Relation:
+    """Return the relation with the operator ``old`` replaced by ``new``."""
     return new if relation is old else with_children(relation, [_with(child, old, new) for child in children(relation)])
 
 
 def _split(batches: Sequence[pa.RecordBatch]) -> list[pa.RecordBatch]:
-    """The rows of each part, by the hash in the last column, which is left out."""
+    """Split rows into one batch per partition by the hash in their last column, which is dropped."""
     whole = pa.concat_batches(batches)
     last = whole.num_columns - 1
     numbers = (whole.column(last).to_numpy() % limits.GROUP_PARTS).astype(np.uint8)

@@ -1,4 +1,4 @@
-"""Runs the subplans of a query before it: materialized WITH queries, and subqueries that are not correlated."""
+"""Runs the subplans that precede a query: materialized WITH queries and uncorrelated subqueries."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:
 
 
 async def with_subqueries(plan: QueryPlan, context: StatementContext, run_query: RunQuery) -> StatementContext:
-    """The context with the values of the plan's uncorrelated subqueries, run one after the other. Raises CardinalityViolation."""
+    """Run the plan's uncorrelated subqueries in order, and return a context with their values.
+
+    Raise CardinalityViolation if a scalar subquery returns several rows.
+    """
     subplans = [subplan for subplan in plan.subplans if not subplan.is_materialized]
     if not subplans:
         return context
@@ -49,7 +52,11 @@ async def with_subqueries(plan: QueryPlan, context: StatementContext, run_query:
 
 
 async def _subquery_value(subplan: SubPlan, result: Result) -> Any:
-    """What the subquery says, as in Apply; any, all and array give a list. Raises CardinalityViolation."""
+    """Reduce a subquery's result to its value: a boolean for EXISTS, one value for a scalar subquery, or a list for
+    ANY, ALL and ARRAY.
+
+    Raise CardinalityViolation if a scalar subquery returns several rows.
+    """
     assert result.columns is not None
     values: list[Any] = []
     size = 0

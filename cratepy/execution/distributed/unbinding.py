@@ -18,9 +18,9 @@ _T = TypeVar("_T")
 
 
 def copy_bound_operands(plan: _T) -> _T:
-    """Return the plan, or part of one, with a copy of each bound operand wherever it is used.
+    """Return the plan or plan node with each bound operand inlined wherever it is used.
 
-    Raises StatementTooComplex if an expression grows too large by that.
+    Raise StatementTooComplex if that makes an expression too large.
     """
     rewritten: Any = plan
     if isinstance(plan, tuple):
@@ -35,6 +35,8 @@ def copy_bound_operands(plan: _T) -> _T:
 
 
 def _expand(bind: Call) -> Expression:
+    """Return the body of a BIND call with its operands substituted for the references to them."""
+
     def operand_for(part: Expression) -> Expression | None:
         match part:
             case Call(function, (Literal(int() as place),)) if function == BOUND_OPERAND:

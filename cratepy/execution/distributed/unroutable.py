@@ -1,6 +1,7 @@
-"""Runs that could not start or go on where the plan put them: what to try next, and what to tell the client.
+"""Builds the errors for queries that cannot start or continue on the nodes that their plan names.
 
-A statement that meets stale routing is compiled again and repeated (see :mod:`cratepy.execution.service`).
+Each error says what a retry should do and what the client gets if none succeeds. A statement that meets stale routing
+is recompiled and retried (see :mod:`cratepy.execution.service`).
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ from cratepy.model.state import ClusterState
 
 
 class Unroutable(StaleRouting):
-    """StaleRouting that knows what to tell the client if no newer routing comes.
+    """A StaleRouting that carries the error for the client in case no newer routing arrives.
 
-    ``shards`` (table uuid, number) were looked for in vain; those that are being opened are worth waiting for. ``nodes`` cannot be
-    asked: whatever has copies elsewhere can be read at once.
+    ``shards`` (table uuid, number) were not found; a retry should wait for those that are being opened. ``nodes`` are
+    unreachable; a retry can immediately read their shards from copies elsewhere.
     """
 
     def __init__(self, error: CrateError, *, shards: Sequence[tuple[str, int]] = (), nodes: Sequence[str] = ()) -> None:
@@ -27,7 +28,7 @@ class Unroutable(StaleRouting):
 
 
 def unroutable_error(stale: StaleRouting) -> CrateError:
-    """What the client is told about routing that stays stale."""
+    """Return the error for the client when the routing stays stale."""
     return (
         stale.error
         if isinstance(stale, Unroutable)
@@ -44,7 +45,11 @@ def node_lost(node_name: str) -> NodeUnavailable:
 
 
 def failed_or_elsewhere(failure: CrateError, phases: Sequence[Phase], state: ClusterState) -> Exception:
-    """What to raise for a copy that failed: if there are others to read, the next state will say which."""
+    """Return the exception to raise for a failed shard copy: a retryable Unroutable if other started copies exist,
+    otherwise ``failure``.
+
+    The next cluster state says which copy the retry should read.
+    """
     tables = state.tables
     has_others = any(
         copy.state == "started" and copy.node_id != source.node_id
@@ -58,7 +63,7 @@ def failed_or_elsewhere(failure: CrateError, phases: Sequence[Phase], state: Clu
 
 
 def shards_missing(node_name: str, missing: Sequence[str], state: ClusterState) -> Unroutable:
-    """The node does not hold these shards (``uuid/shard``)."""
+    """Return the retryable error for a node that does not hold these shards (``uuid/shard``)."""
     shards = [(uuid, int(number)) for uuid, _, number in (name.rpartition("/") for name in missing)]
     uuid, shard = shards[0]
     table = state.tables.get(uuid)

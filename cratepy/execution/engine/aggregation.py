@@ -1,14 +1,13 @@
-"""Aggregates and window functions as the engine's SQL text.
+"""Renders aggregates and window functions as SQL for the engine.
 
-In: an aggregate or a window function of a fragment. Out: SQL in which it stands for itself. There are three ways, the first
-that means the same is taken:
+There are three implementations of an aggregate. The first that has the right semantics is used:
 
-* the engine's own aggregates: a template of :mod:`cratepy.functions.aggregates`, or one of ``_WAYS`` where more than the
-  arguments has to be rendered (an order inside, a condition of its own);
-* the values of the group as a list, given to a kernel that works on the lists of all groups at once
-  (:mod:`cratepy.functions.array_collectors`); arguments that are constant are not collected;
-* the same lists given to Python (:mod:`cratepy.functions.collectors`), some groups at a time. A Python object takes much
-  more memory than the engine has accounted for, so what would not fit its limit is refused.
+- The engine's own aggregate: a template from :mod:`cratepy.functions.aggregates`, or one of ``_CUSTOM_RENDERERS`` where
+  more than the arguments has to be rendered (an inner ORDER BY, an extra condition).
+- Each group's values are collected into a list, and a kernel processes the lists of all groups at once
+  (:mod:`cratepy.functions.array_collectors`). Constant arguments are not collected.
+- The same lists are passed to Python (:mod:`cratepy.functions.collectors`), a few groups at a time. Python objects take
+  much more memory than the engine has accounted for, so input that would exceed its limit is refused.
 """
 
 from __future__ import annotations
@@ -54,16 +53,16 @@ from cratepy.model.arrow import arrow_type, from_arrow, is_text
 from cratepy.model.expressions import Aggregate, Expression, Frame, FrameBound, Literal, SortKey, Window
 from cratepy.model.types import INTERVAL, NUMERIC, DataType, array_of, decimal_digits
 
-#: What a Python object of a value takes, its place in a list included, beside the bytes of a text.
+#: The memory of one value as a Python object, including its list slot but not the bytes of a string.
 _OBJECT_BYTES: Final = 64
-#: The list itself, and what a kernel makes of it.
+#: The list itself, plus the kernel's copy of it.
 _LIST_COPIES: Final = 2
-#: Values of several groups that are Python objects at the same time; one group may have more.
+#: How many values of several groups are converted to Python objects at a time. A single group may have more.
 _CHUNK_VALUES: Final = 16_384
 
 
 def aggregate(expression: Aggregate, text: Text, over: str = "", *, is_grouped: bool = False) -> str:
-    """An aggregate; ``over`` is the text of its OVER, if it is used as a window function."""
+    """Render an aggregate as SQL. ``over`` is its OVER clause if it is used as a window function."""
     expression = guarded_arguments(_known_count(expression, text), text.may_fail)
     if is_grouped and expression.function in _FLOAT_EXTREMES and expression.type.kind in FLOAT_KINDS:
         return arrow_cast(_FLOAT_EXTREMES[expression.function](expression, text), expression.type)
@@ -101,7 +100,10 @@ def _native_arguments(expression: Aggregate) -> Iterable[Expression]:
 
 
 def _has_wanted_type(expression: Aggregate) -> bool:
-    """Whether the engine's result surely is of the type already; every cast costs the planning of a fragment 0.1 ms."""
+    """Return True if the engine's result certainly has the declared type, so that no cast is needed.
+
+    Each cast adds 0.1 ms of planning.
+    """
     match expression.function:
         case "count":
             return True
@@ -113,6 +115,9 @@ def _has_wanted_type(expression: Aggregate) -> bool:
 
 
 def _condition(expression: Aggregate, text: Text, *more: str) -> str:
+    """Render the aggregate's FILTER clause combined with the conditions in ``more``, or an empty string if there are
+    none.
+    """
     conditions = [*more, *([render(expression.filter, text)] if expression.filter is not None else [])]
     return f" FILTER (WHERE {' AND '.join(conditions)})" if conditions else ""
 
@@ -121,11 +126,14 @@ def _order(keys: Sequence[SortKey], text: Text) -> str:
     return " ORDER BY " + sort_keys(key_order(keys), text) if keys else ""
 
 
-# --- ways of their own -----------------------------------------------------------------------------------------------
+# --- custom renderers ---
 
 
 def _known_count(expression: Aggregate, text: Text) -> Aggregate:
-    """hyperloglog_distinct as the count that it is; its precision may be a parameter."""
+    """Rewrite ``hyperloglog_distinct`` as an exact distinct count, evaluating its precision, which may be a parameter.
+
+    Other aggregates are returned unchanged.
+    """
     if expression.function != "hyperloglog_distinct":
         return expression
     first, *rest = expression.arguments
@@ -136,7 +144,10 @@ def _known_count(expression: Aggregate, text: Text) -> Aggregate:
 
 
 def _any_value(expression: Aggregate, text: Text, over: str) -> str | None:
-    """Of types that have no order in the engine; of the others the smallest, which grouping is much faster at."""
+    """Render ``any_value`` as the first non-NULL value, for types that the engine cannot order.
+
+    Return None for windows and for other types. Those use the minimum, which is much faster when grouping.
+    """
     if over or expression.arguments[0].type.kind in NATIVE_EQUALITY:
         return None
     value = render(expression.arguments[0], text)
@@ -145,16 +156,22 @@ def _any_value(expression: Aggregate, text: Text, over: str) -> str | None:
 
 
 def _least_float(expression: Aggregate, text: Text) -> str:
-    """The engine's min of a group begins with the largest finite number and takes NaN for less than any."""
+    """Render a grouped ``min`` of floats that handles infinity and NaN correctly.
+
+    The engine's grouped ``min`` starts from the largest finite number and treats NaN as less than any number.
+    """
     value, infinite = render(expression.arguments[0], text), arrow_cast("'inf'", expression.type)
     least = f"min({value}){_condition(expression, text, f'({value} >= -{infinite} AND {value} < {infinite})')}"
-    # Without numbers below infinity: infinity if it is there, NaN if that is all there is, or NULL.
+    # If no number is below infinity, the result is infinity if present, NaN if there are only NaNs, or else NULL.
     is_infinite = f"bool_or({value} = {infinite}){_condition(expression, text)}"
     not_a_number = arrow_cast("'NaN'", expression.type)
     return f"coalesce({least}, CASE {is_infinite} WHEN TRUE THEN {infinite} WHEN FALSE THEN {not_a_number} END)"
 
 
 def _largest_float(expression: Aggregate, text: Text) -> str:
+    """Render a grouped ``max`` of floats that handles negative infinity correctly and treats NaN as the
+    largest value.
+    """
     value, infinite = render(expression.arguments[0], text), arrow_cast("'inf'", expression.type)
     largest = f"max({value}){_condition(expression, text, f'({value} > -{infinite} AND {value} <= {infinite})')}"
     lowest = f"CASE WHEN bool_or({value} = -{infinite}){_condition(expression, text)} THEN -{infinite} END"
@@ -167,8 +184,13 @@ _FLOAT_EXTREMES: Final = {"min": _least_float, "any_value": _least_float, "max":
 
 
 def _extreme_by(*, is_descending: bool) -> Callable[[Aggregate, Text, str], str | None]:
+    """Return a renderer for ``min_by`` or ``max_by`` as an ordered ``first_value``.
+
+    It returns None where that does not apply.
+    """
+
     def way(expression: Aggregate, text: Text, over: str) -> str | None:
-        # min and max of intervals and addresses are min_by and max_by of themselves.
+        # min and max of intervals and IP addresses are min_by and max_by with the value as its own key.
         value, key = expression.arguments[0], expression.arguments[-1]
         is_ordered = key.type.kind in NATIVE_ORDER and len(expression.arguments) == 2
         if over or not (is_ordered or key.type.kind in SORTED_BY):
@@ -181,7 +203,7 @@ def _extreme_by(*, is_descending: bool) -> Callable[[Aggregate, Text, str], str 
 
 
 def _average(expression: Aggregate, text: Text, over: str) -> str | None:
-    """Of numerics: the exact sum divided by the count."""
+    """Render ``avg`` of a numeric as its exact sum divided by the count. Return None for other types."""
     (argument,) = expression.arguments
     digits = decimal_digits(argument.type)
     if argument.type.kind != "numeric" or digits is None:
@@ -220,7 +242,9 @@ _WAYS: Final[dict[str, Callable[[Aggregate, Text, str], str | None]]] = {
 
 
 def _collected(expression: Aggregate, types: tuple[DataType, ...], text: Text, over: str) -> str:
-    """The values of the group as arrays, given to a kernel over all groups or to a Python function."""
+    """Render an aggregate by collecting each group's values into arrays and passing those to a kernel or a Python
+    function.
+    """
     first, *rest = expression.arguments
     constants: tuple[Any, ...] | None = None
     is_told_apart = not expression.is_distinct or _is_distinct_in_engine(expression)
@@ -230,7 +254,7 @@ def _collected(expression: Aggregate, types: tuple[DataType, ...], text: Text, o
     values = [_accounted(canonicalize_nan(one) if expression.is_distinct else one, text) for one in collected]
     distinct, inside = "", _order(expression.order_by, text)
     if expression.is_distinct and is_told_apart:
-        # The engine orders distinct values by themselves only, and knows them by their text.
+        # With DISTINCT the engine can order only by the value itself, and it recognizes the value by its SQL text.
         keys = (key for key in expression.order_by if key.expression == first)
         distinct, inside = "DISTINCT ", "".join(f" ORDER BY {values[0]}{direction(k)}" for k in [*keys][:1])
     tail = f"{_condition(expression, text)}{over}"
@@ -260,7 +284,9 @@ def _collected(expression: Aggregate, types: tuple[DataType, ...], text: Text, o
 
 
 def _is_distinct_in_engine(expression: Aggregate) -> bool:
-    """Whether one argument decides what is distinct, and has the order that is wanted, if one is."""
+    """Return True if the engine can apply the aggregate's DISTINCT: only the first argument varies, and any ORDER BY is
+    on that argument.
+    """
     first, *rest = expression.arguments
     keys = [key.expression for key in expression.order_by if has_columns(key.expression)]
     is_in_order = not keys or (first.type.kind not in SORTED_BY and all(key == first for key in keys))
@@ -269,7 +295,7 @@ def _is_distinct_in_engine(expression: Aggregate) -> bool:
 
 
 def _without_repetitions(compute: Collector, types: Sequence[DataType]) -> Collector:
-    """The function of the rows that differ, each at its first place."""
+    """Wrap a collector so that it sees only the first occurrence of each distinct row."""
 
     def known(row: tuple[Any, ...]) -> str:
         return repr([None if v is None else order_key(v, kind) for v, kind in zip(row, types, strict=True)])
@@ -284,7 +310,10 @@ def _without_repetitions(compute: Collector, types: Sequence[DataType]) -> Colle
 
 
 def _accounted(argument: Expression, text: Text) -> str:
-    """The engine's pool does not see the texts that gathered views refer to: 17 GB were taken out of a pool of 5."""
+    """Render an argument of ``array_agg``, copying string views so that the engine's memory pool accounts for them.
+
+    The pool does not see the bytes that collected views refer to: one query used 17 GB with a pool of 5 GB.
+    """
     value = render(argument, text)
     return (
         f"arrow_cast({check_copy(value, 'array_agg', TextCopy(1, 0), text)}, 'LargeUtf8')"
@@ -298,7 +327,9 @@ def _is_constant(expression: Expression) -> bool:
 
 
 def _with_growth_check(kernel: ArrayCollector, name: str, constants: tuple[Any, ...] | None) -> ArrayCollector:
-    """Check what the constants add to the result before the kernel runs: the separators of string_agg, for example."""
+    """Wrap a kernel to check first how much the constants add to its result, such as the separators of
+    ``string_agg``.
+    """
 
     def checked(lists: Any) -> Any:
         size = aggregate_growth_bytes(name, constants or (), groups=len(lists), values=len(lists.flatten()))
@@ -312,7 +343,10 @@ def _with_growth_check(kernel: ArrayCollector, name: str, constants: tuple[Any, 
 
 
 def _bounded(fast: ArrayCollector, result: Any, text: Text) -> ArrayCollector:
-    """The kernel, for lists whose copies fit the engine's memory once more: its pool has accounted for the values only."""
+    """Wrap a kernel to refuse lists whose copies would exceed the engine's memory limit.
+
+    The pool has accounted only for the values.
+    """
 
     def kernel(lists: Any) -> Any:
         if _LIST_COPIES * _value_bytes(lists) > text.memory_bytes:
@@ -324,7 +358,9 @@ def _bounded(fast: ArrayCollector, result: Any, text: Text) -> ArrayCollector:
 
 
 def _python_kernel(compute: Collector, lists: Sequence[DataType], result: DataType, text: Text) -> Callable[..., Any]:
-    """A Python function of the values of a group as a function over lists, a bounded number of values at a time."""
+    """Turn a Python function of one group's values into a kernel over list arrays, converting a bounded number of
+    values at a time.
+    """
 
     def kernel(*arrays: Any) -> Any:
         found: list[Any] = []
@@ -342,7 +378,9 @@ def _python_kernel(compute: Collector, lists: Sequence[DataType], result: DataTy
 
 
 def _chunks(arrays: Sequence[Any]) -> Iterator[tuple[int, int, int]]:
-    """Ranges of groups, and how many values of all arguments are in them."""
+    """Split the groups into chunks of bounded size, and yield (start, stop, number of values in all arguments) for
+    each.
+    """
     lengths = pc.fill_null(pc.list_value_length(arrays[0]), 0).to_numpy(zero_copy_only=False)
     ends = np.cumsum(lengths, dtype=np.int64) * len(arrays)
     start = before = 0
@@ -353,7 +391,7 @@ def _chunks(arrays: Sequence[Any]) -> Iterator[tuple[int, int, int]]:
 
 
 def _text_bytes(lists: Any) -> int:
-    """Bytes of the texts in the lists, which Python objects have beside their own."""
+    """Return the bytes of the strings in the lists, which Python objects need in addition to their fixed overhead."""
     return _value_bytes(lists) if pa.types.is_large_string(lists.type.value_type) else 0
 
 
@@ -365,12 +403,13 @@ def _value_bytes(lists: Any) -> int:
 
 
 def window(expression: Window, text: Text) -> str:
-    """A window function or an aggregate with OVER."""
+    """Render a window function, or an aggregate with OVER, as SQL."""
     if expression.function.startswith(EVALUATOR_PREFIX):
         return _evaluated(expression, text)
     if not ends_before_current_value(expression):
         return _over_frame(expression, text)
-    # The frame of a NULL, NaN or infinite key includes its peers, but the engine does not wait for later batches of them.
+    # The frame of a NULL, NaN or infinite key includes its peers, but the engine does not wait for peers in later
+    # batches.
     assert expression.frame is not None
     with_peers = msgspec.structs.replace(expression.frame, end=FrameBound("current_row"))
     order = expression.order_by[0].expression
@@ -381,6 +420,7 @@ def window(expression: Window, text: Text) -> str:
 
 
 def _over_frame(expression: Window, text: Text) -> str:
+    """Render a window function with its OVER clause for the engine's own window operator."""
     parts: list[str] = []
     if expression.partition_by:
         parts.append("PARTITION BY " + ", ".join(render(part, text) for part in expression.partition_by))
@@ -405,7 +445,10 @@ def _over_frame(expression: Window, text: Text) -> str:
 
 
 def _evaluated(expression: Window, text: Text) -> str:
-    """Render a function of the second stage. Its evaluator gets the frame, so the OVER clause has only the order."""
+    """Render a second-stage window function that our own evaluator computes.
+
+    The evaluator gets the frame, so the OVER clause has only the order.
+    """
     name, frame = f"w{len(text.window_functions) + 1}", expression.frame
     assert frame is not None
     text.window_functions.append(
@@ -424,7 +467,7 @@ def _evaluated(expression: Window, text: Text) -> str:
 
 
 def _row_offset(bound: FrameBound, text: Text) -> int:
-    """Return how many rows after the current one a bound of a ROWS frame lies."""
+    """Return the offset of a ROWS frame bound from the current row, negative for preceding rows."""
     if bound.kind == "current_row":
         return 0
     rows = sys.maxsize if bound.offset is None else int(_frame_distance(bound.offset, text))
@@ -447,7 +490,7 @@ def _gathered(expression: Window, text: Text, over: str) -> str:
 
 
 def _offset(expression: Expression, text: Text) -> str:
-    """The offset of lag, lead and nth_value: the engine wants a plain number."""
+    """Render the offset of ``lag``, ``lead`` or ``nth_value`` as the bare integer that the engine requires."""
     return str(int(value_of(expression, NO_COLUMNS, text.context)))
 
 
@@ -455,7 +498,9 @@ _TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time z
 
 
 def _refuse_unequal_offsets(frame: Frame, keys: Sequence[SortKey]) -> None:
-    """RANGE adds its offset to the order key: an interval to times, a number to numbers."""
+    """Raise SQLParseError if a RANGE offset does not suit the ORDER BY key: times need an interval, and numbers need a
+    number.
+    """
     if frame.unit.lower() != "range":
         return
     for bound in (frame.start, frame.end):
@@ -502,7 +547,10 @@ def _bound(bound: FrameBound, text: Text, *, has_fractions: bool) -> str:
 
 
 def _frame_distance(offset: Expression, text: Text) -> Any:
-    """Return the offset of a frame as a decimal, or as the parts of an interval. Raises SQLParseError."""
+    """Evaluate a frame offset as a decimal, or as the fields of an interval.
+
+    Raise SQLParseError if it is NULL, negative or infinite.
+    """
     value = value_of(offset, NO_COLUMNS, text.context)
     if value is None:
         raise SQLParseError("Frame offset must not be null")

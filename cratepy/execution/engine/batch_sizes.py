@@ -19,16 +19,16 @@ from cratepy.functions.kernel_results import numbers
 from cratepy.functions.result_sizes import batch_bytes_max, check_result, reserve
 from cratepy.model import compute as pc
 
-#: The rows of a batch in the last attempt at a fragment.
+#: The number of rows per batch in the last attempt to run a fragment.
 NARROWEST_BATCH_ROWS: Final = 4
 
 
 class BatchTooLarge(Exception):
-    """A function would make too much of one batch. The engine starts the fragment again with shorter batches."""
+    """A function's result for one batch would be too large. The engine restarts the fragment with shorter batches."""
 
 
 def check_batch(size: int, *, rows: int | None = None, allowed_bytes: int = 0) -> None:
-    """Raise BatchTooLarge if a function may not make ``size`` bytes of one batch; ``allowed_bytes`` raises the limit.
+    """Raise BatchTooLarge if a result of ``size`` bytes is too large for one batch. ``allowed_bytes`` raises the limit.
 
     Short batches of wide ``rows`` count as large, because the caller of the engine may collect many of them.
     """
@@ -42,12 +42,13 @@ def check_batch(size: int, *, rows: int | None = None, allowed_bytes: int = 0) -
 
 
 def limit_batch_rows(batch_rows: int, row_bytes: int) -> int:
-    """Return the rows of a batch: fewer than ``batch_rows`` if the engine may repeat ``row_bytes`` in each row.
+    """Return ``batch_rows``, reduced if necessary so that a batch fits when the engine repeats ``row_bytes`` in each
+    row.
 
-    It repeats constants, the rows of a join and the input of unnest in places that no kernel sees.
+    The engine repeats constants, the rows of a join and the input of unnest in places that no kernel can check.
     """
     fitting = max(1, batch_bytes_max() // max(limits.WIDE_BATCHES_HELD * row_bytes, 1))
-    # Sessions of the engine are kept by the length of their batches, so there should be few lengths.
+    # Round down to a power of two: engine sessions are pooled by batch length, so there should be few lengths.
     return min(batch_rows, 1 << (fitting.bit_length() - 1))
 
 
@@ -75,10 +76,11 @@ def with_batch_check(kernel: Callable[..., Any], arguments: Sequence[Any], resul
 
 
 def make_operand_check(name: str, *, operands: int, constant_bytes: int) -> Callable[[pa.Array], pa.Array]:
-    """Return a kernel that passes on an argument of the engine's own function, if the function may copy it.
+    """Return a kernel that passes an argument of a built-in engine function through, after checking that copying it is
+    affordable.
 
-    The function has ``operands`` such arguments, and constants of ``constant_bytes`` beside them. Each check sees one
-    argument only, and takes the others to be as large.
+    The function has ``operands`` such arguments, plus constants of ``constant_bytes``. Each check sees only one
+    argument and assumes that the others are equally large.
     """
 
     def check(texts: pa.Array) -> pa.Array:
@@ -92,7 +94,10 @@ def make_operand_check(name: str, *, operands: int, constant_bytes: int) -> Call
 
 
 def check_repeated_lists(lists: pa.Array, *sets: pa.Array) -> pa.Array:
-    """Return the lists if unnest may repeat each of them once for each element of the longest set in its row."""
+    """Return ``lists`` unchanged, or raise BatchTooLarge if unnest would make them too large by repeating them.
+
+    Each list is repeated once for each element of the longest set in its row.
+    """
     sizes: list[np.ndarray] = [numbers(pc.list_value_length(array)).astype(np.int64) for array in (lists, *sets)]
     lengths, *counts = sizes
     if elements := int(lengths.sum()):
@@ -101,7 +106,9 @@ def check_repeated_lists(lists: pa.Array, *sets: pa.Array) -> pa.Array:
 
 
 def check_repeated_row(columns: Sequence[pa.Array], batch_rows: int) -> None:
-    """Raise BatchTooLarge if a join may not fill a batch of ``batch_rows`` rows with the widest of these rows."""
+    """Raise BatchTooLarge if a join could exceed the size limit by filling a batch of ``batch_rows`` rows with the
+    widest of these rows.
+    """
     widest = widest_row_bytes(pa.record_batch(list(columns), [str(place) for place in range(len(columns))]))
     if batch_rows > NARROWEST_BATCH_ROWS and widest * batch_rows > batch_bytes_max():
         raise BatchTooLarge(f"{batch_rows} rows of {widest} bytes")
@@ -112,6 +119,9 @@ def _is_large(size: int, rows: int | None) -> bool:
 
 
 def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Iterator[Sequence[pa.Array]]:
+    """Yield the arguments in row slices, halved until the arguments at the ``measured`` indexes are small enough to
+    copy.
+    """
     rows, size = len(arrays[0]), sum(copied_bytes(arrays[place]) for place in measured)
     if rows > 1 and size > batch_bytes_max() // limits.KERNEL_ARGUMENT_COPIES:
         for start, count in ((0, rows // 2), (rows // 2, rows - rows // 2)):
@@ -121,7 +131,10 @@ def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Ite
 
 
 def _gathered_bytes(arrays: Sequence[pa.Array]) -> int:
-    """An aggregate may return the lists that the engine's pool has already admitted; views make texts larger."""
+    """Return the result size allowed for a kernel over lists that the engine's pool has already admitted.
+
+    An aggregate may return those lists, and string views make them larger.
+    """
     return 2 * max((array.get_total_buffer_size() for array in arrays if pa.types.is_list(array.type)), default=0)
 
 

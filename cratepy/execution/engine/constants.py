@@ -1,8 +1,8 @@
-"""Constants: values of expressions without columns, and folding them while a statement is compiled.
+"""Evaluates expressions that refer to no column, and folds constants while a statement is compiled.
 
-In: expressions without columns. Out: SQL values, or the expressions with their constant parts as literals. All in Python
-and in microseconds; the vectorised engine is not started for it. Errors of constants are CrateDB's SQLParseException
-family: an overflow among them is NumericOverflow, a failed cast names the literal as it was written.
+This runs in Python and takes microseconds; the vectorized engine is not started. Errors in folded constants belong to
+CrateDB's SQLParseException family: an overflow is NumericOverflow, and a failed cast quotes the literal as it was
+written.
 """
 
 from __future__ import annotations
@@ -34,12 +34,15 @@ from cratepy.model.expressions import Call, Case, Cast, Expression, Literal, Par
 from cratepy.model.plan import StatementContext
 from cratepy.model.types import DataType, innermost
 
-#: Folding needs no statement: what depends on one is not folded.
+#: An empty context for folding. Expressions that depend on the statement are not folded.
 _NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
 
 
 def constant_values(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
-    """The SQL values of expressions without columns. Raises CrateError (a failed cast as for a row's value)."""
+    """Evaluate expressions that refer to no column, and return their SQL values.
+
+    Raise CrateError on failure. A failed cast raises the same error as it would for a row's value.
+    """
     found: list[Any] = []
     taken = 0
     for expression in expressions:
@@ -56,17 +59,17 @@ def constant_values(expressions: Sequence[Expression], context: StatementContext
 
 
 def fold(expressions: Sequence[Expression]) -> list[Expression]:
-    """Deterministic parts without columns as literals. Raises errors of the SQLParseException family.
+    """Replace deterministic constant subexpressions with literals. Raise errors of the SQLParseException family.
 
-    Branches of CASE and later arguments of COALESCE, AND, OR may never be evaluated, so an error in them is left to the
-    rows that meet it.
+    Branches of CASE and later arguments of COALESCE, AND and OR may never be evaluated, so an error in them is deferred
+    to the rows that reach them.
     """
     return [_folded(expression, {}) for expression in expressions]
 
 
 #: The values that are too large to stay in a plan, by the id of their expression, which is kept alive with them.
 _LargeValues = dict[int, tuple[Expression, Literal]]
-#: What may leave some of its arguments unevaluated.
+#: Functions that may leave some of their arguments unevaluated.
 _LAZY: Final = frozenset({"coalesce", "op_and", "op_or", "if"})
 #: Functions whose result is about as large as their arguments.
 _NOT_ENLARGING: Final = TOTAL_FUNCTIONS | {"_array", "_map", "_row"}
@@ -75,6 +78,10 @@ _BYTES_PER_STEP: Final = 256
 
 
 def _folded(expression: Expression, large: _LargeValues) -> Expression:
+    """Fold the constant parts of one expression.
+
+    A value that is too large for the plan is recorded in ``large`` instead.
+    """
     if isinstance(expression, Literal):
         return expression
     is_lazy = isinstance(expression, Case) or (isinstance(expression, Call) and expression.function in _LAZY)
@@ -101,7 +108,7 @@ def _folded(expression: Expression, large: _LargeValues) -> Expression:
     spend(4 + size_bytes // _BYTES_PER_STEP)
     if size_bytes <= limits.FOLDED_BYTES_MAX:
         return value
-    large[id(expression)] = (expression, value)  # A plan is kept for the next time.
+    large[id(expression)] = (expression, value)  # Plans are cached, so they must stay small.
     return expression
 
 
@@ -110,12 +117,16 @@ def _may_be_large(data_type: DataType) -> bool:
 
 
 def _pads_much(data_type: DataType) -> bool:
+    """Return True if a cast to this type pads its value beyond the size limit for folded constants."""
     leaf = innermost(data_type)
     return leaf.kind in ("character", "bit") and (leaf.length or 0) > limits.FOLDED_BYTES_MAX
 
 
 def _tried(expression: Expression, large: _LargeValues) -> Expression:
-    """A part that may never be evaluated; a literal of the wrong form is refused all the same."""
+    """Fold an expression that may never be evaluated, returning it unchanged if folding fails.
+
+    A malformed literal in an implicit cast still raises.
+    """
     if isinstance(expression, Cast) and expression.is_implicit and isinstance(expression.argument, Literal):
         return _folded(expression, large)
     try:
@@ -136,7 +147,7 @@ def _cast_literal(expression: Cast, argument: Literal) -> Any:
 
 
 def constant_error(error: CrateError) -> CrateError:
-    """The error of a constant: what a row's error is called while a statement is compiled."""
+    """Convert an error for a row's value into the corresponding compile-time error for a constant."""
     match error:
         case RowDivisionByZero():
             return DivisionByZero(error.message)

@@ -1,19 +1,19 @@
-"""Subqueries (Apply operators) as joins, whatever stands in them.
+"""Rewrites arbitrary subqueries (Apply operators) as joins.
 
-In: a tree over numbered inputs. Out: the same rows from a tree without Apply and without OuterColumn. The planner has
-turned the common forms into better joins before; what arrives here is the rest.
+The result is an equivalent tree without Apply and OuterColumn. The planner has already turned the common forms into
+better joins; this module handles the rest.
 
-The method is Neumann and Kemper's ("Unnesting Arbitrary Queries", BTW 2015): the distinct outer values **D** that a
-subquery depends on are made a relation and pushed down into it, so that it is computed once for all of them; its result
-carries D's columns and is joined back to the left side. ::
+The method is Neumann and Kemper's ("Unnesting Arbitrary Queries", BTW 2015). The distinct outer values **D** that a
+subquery depends on become a relation that is pushed down into the subquery, so that it is computed once for all of
+them. Its result carries D's columns and is joined back to the left side. ::
 
-    Apply exists (left, right(outer x))          Project [left.*, marker IS NOT NULL]
-                                          ⇒      └ Join left: left.x IS NOT DISTINCT FROM d
-                                                   ├ left
-                                                   └ right(d), with d = D = SELECT DISTINCT x FROM left
+  Apply exists (left, right(outer x))      Project [left.*, marker IS NOT NULL]
+                                       ⇒    └ Join left: left.x IS NOT DISTINCT FROM d
+                                               ├ left
+                                               └ right(d), with d = D = SELECT DISTINCT x FROM left
 
-Where a filter says ``column = outer``, the column itself serves as d and D is not needed.
-Not done: outer columns below a RIGHT or FULL JOIN; these are refused by name.
+Where a filter says ``column = outer``, the column itself serves as d and D is not needed. Outer columns below a RIGHT
+or FULL JOIN are not supported, and the error says so.
 """
 
 from __future__ import annotations
@@ -78,7 +78,10 @@ _NEGATED_PATTERNS: Final = {
 
 
 def without_subqueries(relation: Relation) -> Relation:
-    """The tree without Apply. Raises UnsupportedFeature for the forms named above."""
+    """Return an equivalent tree with every subquery (Apply) rewritten as a join.
+
+    Raise UnsupportedFeature for outer columns below a RIGHT or FULL JOIN.
+    """
     if not any(isinstance(node, Apply) for node in nodes(relation)):
         return relation
     written = sum(1 for _ in nodes(relation))
@@ -87,15 +90,16 @@ def without_subqueries(relation: Relation) -> Relation:
 
 
 class _Unnesting:
-    """One run over one tree; hands out fresh column ids."""
+    """Decorrelates one tree, allocating fresh column ids as it goes."""
 
     def __init__(self, ids: Iterator[int], operators_max: int) -> None:
         self._ids = ids
         self._operators_max = operators_max
-        #: By the id of the column of an Apply that was joined: its left side without subqueries.
+        #: The decorrelated left side of each Apply rewritten so far, by the id of the Apply's column.
         self._left_sides: dict[int, Relation] = {}
 
     def flat(self, relation: Relation) -> Relation:
+        """Return the relation with all its subqueries rewritten as joins."""
         match relation:
             case Apply():
                 return self._apply(relation)
@@ -122,6 +126,7 @@ class _Unnesting:
     # --- an Apply as a join ---
 
     def _apply(self, relation: Apply) -> Relation:
+        """Rewrite one Apply as a join that adds the subquery's value as a column of the left side."""
         left = self.flat(relation.left)
         self._left_sides[relation.id] = left
         columns = output_columns(left)
@@ -130,7 +135,8 @@ class _Unnesting:
         keys: dict[int, Column] = {}
         if outer:
             wanted = tuple(column for column in columns if column.id in outer)
-            # A subquery can tell -0.0 from 0.0 although they are equal, so their reciprocal is one more outer value.
+            # A subquery can distinguish -0.0 from 0.0 although they are equal, so a float's reciprocal is an additional
+            # outer value.
             floats = [column_of(column) for column in wanted if column.type.kind in FLOAT_KINDS]
             source = self._source_of(relation, outer.keys())
             if signs := tuple(self._item("sign", reciprocal(number)) for number in floats):
@@ -162,7 +168,7 @@ class _Unnesting:
         return Project(joined, (*passing(columns), Item(relation.id, relation.name, value)))
 
     def _source_of(self, relation: Apply, outer: Set[int]) -> Relation:
-        """Return the rows that the outer values are taken from: those beneath the earlier subqueries, if possible.
+        """Return the relation to take the outer values from, which is the one below any earlier subqueries if possible.
 
         An Apply neither adds nor drops rows. Taking the values from above it would repeat it, and so double the plan
         with each subquery of a select list.
@@ -179,13 +185,16 @@ class _Unnesting:
     def _grouped(
         self, right: Relation, keys: dict[int, Column], aggregates: tuple[Item, ...]
     ) -> tuple[Relation, dict[int, Column]]:
-        """One row per outer value, with fresh key columns."""
+        """Aggregate the subquery's rows to one row per outer value. Return that relation and its fresh key columns."""
         items = {outer: self._item(column.name, column) for outer, column in keys.items()}
         grouped = Aggregation(right, tuple(items.values()), aggregates)
         return grouped, {outer: Column(item.id, item.name, item.expression.type) for outer, item in items.items()}
 
     def _joined(self, left: Relation, right: Relation, keys: dict[int, Column]) -> Relation:
-        """Left rows, each with its row of the right side or NULLs; a right side without keys has one row."""
+        """Left-join each left row with the right row for its outer values.
+
+        A right side without keys has one row and is cross-joined.
+        """
         if not keys:
             return Join("cross", left, right, None)
         columns = {column.id: column for column in output_columns(left)}
@@ -196,12 +205,14 @@ class _Unnesting:
     def _scalar(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
     ) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for a scalar subquery."""
         value = column_of(_value_column(relation.right))
         only = self._item("only", Aggregate("_only", (value,), relation.type))
         grouped, keys = self._grouped(right, keys, (only,))
         return self._joined(left, grouped, keys), Column(only.id, only.name, relation.type)
 
     def _exists(self, left: Relation, right: Relation, keys: dict[int, Column]) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for an EXISTS subquery."""
         count = self._item("count", Aggregate("count", (), BIGINT))
         if not keys:
             right = Limit(right, Literal(1, BIGINT))
@@ -212,6 +223,7 @@ class _Unnesting:
     def _array(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
     ) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for an ARRAY subquery, preserving its order."""
         value = column_of(_value_column(relation.right))
         kind = array_of(value.type)
         right, order = self._with_order(right)
@@ -221,7 +233,7 @@ class _Unnesting:
         return self._joined(left, grouped, keys), Call("coalesce", (column, Literal([], kind)), kind)
 
     def _with_order(self, relation: Relation) -> tuple[Relation, tuple[SortKey, ...]]:
-        """The relation with the columns its rows are ordered by, and that order."""
+        """Return the relation with its sort keys exposed as output columns, and the sort order over those columns."""
         match relation:
             case Sort():
                 items = tuple(self._item("key", key.expression) for key in relation.keys)
@@ -245,6 +257,7 @@ class _Unnesting:
     def _any(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column], operator: str
     ) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for ``operand <operator> ANY (subquery)``."""
         assert relation.operand is not None
         if operator == "op_=":
             return self._contains(relation, left, right, keys)
@@ -259,7 +272,10 @@ class _Unnesting:
     def _contains(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
     ) -> tuple[Relation, Expression]:
-        """``operand = ANY``: a join with the distinct values, and one with the counts that tell NULL from false."""
+        """Return the join and the value expression for ``operand = ANY (subquery)``.
+
+        It joins with the subquery's distinct values, and with row counts that distinguish a NULL result from false.
+        """
         operand = relation.operand
         assert operand is not None
         value = column_of(_value_column(relation.right))
@@ -300,6 +316,7 @@ class _Unnesting:
 
 
 def _passes_on(project: Project, ids: Set[int]) -> bool:
+    """Return True if the projection outputs all these columns unchanged, under the same ids."""
     return ids <= {
         item.id for item in project.items if isinstance(item.expression, Column) and item.expression.id == item.id
     }

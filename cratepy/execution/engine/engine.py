@@ -1,9 +1,10 @@
-"""The engine's front door: a fragment and its inputs in, batches out.
+"""The engine's entry point: runs a fragment over its inputs and returns batches.
 
-In: a relation tree, one :class:`FragmentInput` per scan or exchange leaf, the statement's context. Out: a
-:class:`~cratepy.execution.engine.stream.FragmentStream` (large or unknown), a list of batches (``run_small``) or one batch
-(``evaluate``). A session context of the engine lives as long as its fragment; memory pool and spill directory are the
-node's. Facts and figures about DataFusion that shaped this: docs/architecture/engine.md.
+It takes a relation tree, one :class:`FragmentInput` per scan or exchange leaf, and the statement's context. The result
+is a :class:`~cratepy.execution.engine.stream.FragmentStream` if its size is large or unknown, a list of batches
+(``run_small``), or one batch (``evaluate``). A fragment has a DataFusion session to itself while it needs one; the
+memory pool and the spill directory belong to the node. docs/architecture/engine.md has the facts and measurements about
+DataFusion behind this design.
 """
 
 from __future__ import annotations
@@ -69,12 +70,14 @@ if TYPE_CHECKING:
 
     from cratepy.execution.engine.loop import LoopThread
 
-#: Up to so many rows evaluate() computes in Python; DataFusion needs a millisecond to start.
+#: Up to this many rows, evaluate() computes in Python. DataFusion needs a millisecond to start.
 PYTHON_ROWS_MAX: Final = 256
 
 
 def _next_way(ways: list[Way], error: BaseException) -> bool:
-    """Whether there is another way after the first of these has failed; then it is the first."""
+    """Remove the execution mode that just failed from the front of ``modes``, and return True if the error allows a
+    retry with the next.
+    """
     tried = ways.pop(0)
     if failures.is_batch_too_large(error):
         ways[:] = [way for way in NARROW_BATCH_ROWS if tried not in NARROW_BATCH_ROWS or way.value > tried.value]
@@ -85,25 +88,29 @@ def _next_way(ways: list[Way], error: BaseException) -> bool:
 
 @dataclass(slots=True)
 class _Fragment:
-    """A fragment ready to run: the engine's session and the text over its tables."""
+    """A fragment that is ready to run: its DataFusion session, and its SQL over that session's tables."""
 
     session: SessionContext
     sql: str
     text: Text
     notes: Notes
     schema: pa.Schema
-    #: The session may serve another fragment: the plan has all it needs.
+    #: Returns the session to the pool. Call it after planning, when the plan holds everything it needs.
     release: Callable[[], None]
 
     def with_hash(self, keys: Sequence[OutputColumn]) -> _Fragment:
-        """The keys are cast: the hash tells an integer from a bigint, and the batches get their promised types only after it."""
+        """Return the fragment with an additional last column that holds the hash of the keys.
+
+        The keys are cast first: an integer and a bigint hash differently, and batches get their declared types only
+        after hashing.
+        """
         self.session.register_udf(hash_function())
         hashed = ", ".join(arrow_cast(f"c{key.id}", key.type) for key in keys)
         sql = f"SELECT *, xxhash64({hashed}) AS hash FROM ({self.sql}) AS hashed"
         return replace(self, sql=sql, schema=self.schema.append(pa.field("hash", pa.int64())))
 
     def frame(self) -> Any:
-        """The planned text; once."""
+        """Plan the SQL as a DataFusion DataFrame and release the session. Call this only once."""
         frame = self.session.sql(self.sql, param_values=self.text.parameters)
         self.release()
         if (measured := FRAMES.get()) is not None:
@@ -112,7 +119,10 @@ class _Fragment:
 
 
 class Engine:
-    """One per node. ``open`` and ``run_small`` are for trio tasks, ``evaluate`` for any thread."""
+    """Runs fragments in DataFusion. One per node.
+
+    ``open`` and ``run_small`` are for trio tasks; ``evaluate`` may be called from any thread.
+    """
 
     def __init__(
         self, *, memory_bytes: int, spill_path: Path, partitions: int, operation_limit: Callable[[], int] = lambda: 0
@@ -126,14 +136,15 @@ class Engine:
         self._sessions = Sessions(memory_bytes=memory_bytes, spill_path=spill_path)
         self._heavy_turns = trio.CapacityLimiter(max(2, memory_bytes // limits.HEAVY_FRAGMENT_BYTES))
         self._spilling_turn = trio.CapacityLimiter(1)
-        #: For whoever deals the rows of groups out to files: that takes memory outside of the pools.
+        #: Limits how many aggregations partition their input to spill files at a time, which takes memory outside the
+        #: pools.
         self.partitioning_turn = trio.CapacityLimiter(max(1, memory_bytes // limits.ENGINE_MEMORY_BYTES))
         self._loop: LoopThread | None = None
         self._lock = threading.Lock()
 
     @property
     def waiting(self) -> int:
-        """Fragments whose turn has not come."""
+        """Return the number of fragments that are waiting for a concurrency slot."""
         return sum(
             turns.statistics().tasks_waiting
             for turns in (self._heavy_turns, self._spilling_turn, self.partitioning_turn)
@@ -146,12 +157,17 @@ class Engine:
                 self._loop = None
 
     def prepare(self) -> None:
-        """Do on this thread what the first fragment would wait for: load the library, make a session."""
+        """Load DataFusion and create a session on this thread, so that the first fragment does not have to wait for
+        that.
+        """
         kind = SessionKind(1, BATCH_ROWS, Way.SPILLING, False)
         self._sessions.put_back(self._sessions.take(kind), kind)
 
     def release_unused(self) -> None:
-        """Have the engine's allocator give back what is free. It has no call for that, and does it only while its threads allocate."""
+        """Make the engine's allocator return free memory to the operating system.
+
+        The allocator has no call for that and does it only while its threads allocate, so this runs a small query.
+        """
         if self._loop is not None:
             kind = SessionKind(
                 self._partitions, LONG_BATCH_ROWS, Way.PARALLEL, False, memory_bytes=limits.ENGINE_MEMORY_BYTES
@@ -159,7 +175,10 @@ class Engine:
             self._sessions.take(kind).sql("SELECT count(DISTINCT value) FROM generate_series(1, 524288)").collect()
 
     def _loop_thread(self) -> LoopThread:
-        """Called on a worker thread: the first call imports asyncio, which is for streams only."""
+        """Return the asyncio loop thread, starting it on first use.
+
+        Call this on a worker thread: the first call imports asyncio, which only streams need.
+        """
         with self._lock:
             if self._loop is None:
                 from cratepy.execution.engine.loop import LoopThread
@@ -176,9 +195,11 @@ class Engine:
         partitioning: Partitioning | None = None,
         tells_of_groups: bool = False,
     ) -> FragmentStream:
-        """The fragment as a stream; it starts when its scope is entered and stops when it is left.
+        """Return the fragment's result as a stream. The fragment starts when the stream is entered and stops when it is
+        exited.
 
-        With ``tells_of_groups`` the stream raises GroupsExhausted instead of spilling them.
+        With ``raise_on_group_overflow``, groups that do not fit in memory raise GroupsExhausted instead of being
+        spilled.
         """
         notes, columns = Notes(), {column.id: column for column in output_columns(relation)}
         hashed = [columns[key] for key in partitioning.keys] if partitioning and partitioning.by_engine else []
@@ -223,7 +244,7 @@ class Engine:
     async def run_small(
         self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext
     ) -> list[pa.RecordBatch]:
-        """The whole result of a fragment known to be short, in one hop to a worker thread."""
+        """Run a fragment that is known to be small in one call on a worker thread, and return all its batches."""
         notes = Notes()
         try:
             return await trio.to_thread.run_sync(
@@ -242,6 +263,7 @@ class Engine:
         *,
         keeps_order: bool = False,
     ) -> list[pa.RecordBatch]:
+        """Run a fragment to completion on this thread, retrying in the next execution mode if it runs out of memory."""
         ways = [Way.SPILLING] if keeps_order else self._ways(relation, inputs, context)
         while True:
             try:
@@ -255,11 +277,14 @@ class Engine:
                 raise self._translated(error, notes, context) from error.with_traceback(None)
 
     def explain(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> str:
-        """The SQL text of a fragment, for EXPLAIN VERBOSE and for people."""
+        """Return the SQL that a fragment is rendered to, for EXPLAIN VERBOSE and debugging."""
         return self._prepared(relation, inputs, context, Notes(), Way.SPILLING).sql
 
     def evaluate(self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> pa.RecordBatch:
-        """Columns ``c<item id>`` computed from the batch's columns ``c<id>``. Raises CrateError."""
+        """Evaluate the items over a batch with columns ``c<id>``, and return a batch with columns ``c<item id>``.
+
+        Raise CrateError on failure.
+        """
         simple = [_passed(item.expression, batch) for item in items]
         if all(array is not None for array in simple):
             arrays = simple
@@ -275,8 +300,9 @@ class Engine:
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
 
     def _evaluated(self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> pa.RecordBatch:
+        """Evaluate the items over a large batch in DataFusion, preserving the row order."""
         referenced = _referenced(items).values()
-        # Ids become names in the engine's SQL, and those of ``excluded`` are negative.
+        # Renumber the columns: ids become names in the engine's SQL, and those of ``excluded`` are negative.
         columns = tuple(OutputColumn(place, column.name, column.type) for place, column in enumerate(referenced))
         numbered = {old.id: Column(new.id, new.name, new.type) for old, new in zip(referenced, columns, strict=True)}
         items = tuple(Item(item.id, item.name, substituted(item.expression, numbered)) for item in items)
@@ -293,6 +319,7 @@ class Engine:
     # --- preparing ---
 
     def _ways(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> list[Way]:
+        """Return the execution modes to try for a fragment, fastest first."""
         ways = [Way.SPILLING, Way.MERGING] if has_join(relation) else [Way.SPILLING]
         if not is_open(AccessPath.IN_MEMORY, context.settings):
             return ways[-1:]
@@ -308,6 +335,9 @@ class Engine:
         notes: Notes,
         way: Way,
     ) -> _Fragment:
+        """Rewrite and render a fragment, and register its inputs and kernels with a session for the given execution
+        mode.
+        """
         bound, inputs = bind(relation, given, context)
         flat = apply_comparison_keys(without_subqueries(bound))
         row_bytes = repeated_row_bytes(flat, inputs)
@@ -353,17 +383,20 @@ class Engine:
         return _Fragment(session, sql, text, notes, arrow_schema(output_columns(relation)), release)
 
     def held_bytes_max(self, context: StatementContext) -> int:
-        """What the inputs of a fragment may take when they are read whole."""
+        """Return the memory that a fragment's inputs may take when they are read completely."""
         return min(self.memory_of(context) // 4, limits.COLUMN_CACHE_BYTES_MAX)
 
     def memory_of(self, context: StatementContext) -> int:
-        """The node's pool, or less by ``memory.operation_limit`` of the session or of the cluster."""
+        """Return a statement's memory limit: the node's pool size, or the session's or cluster's
+        ``memory.operation_limit`` if that is lower.
+        """
         asked = int(str(context.settings.get(OPERATION_LIMIT, 0))) or self._operation_limit()
         return (
             min(max(asked, limits.OPERATION_MEMORY_BYTES_MIN), self._memory_bytes) if asked > 0 else self._memory_bytes
         )
 
     def _translated(self, error: BaseException, notes: Notes, context: StatementContext) -> CrateError:
+        """Convert an exception from the engine into the error for the client."""
         if notes.is_stopped and not isinstance(error, CrateError):
             return failures.killed(context.job_id)
         return failures.translated(
@@ -371,8 +404,8 @@ class Engine:
         )
 
 
-class _typed_stream:  # noqa: N801
-    """The engine's stream with batches of exactly the schema promised."""
+class _typed_stream:
+    """Executes a fragment as an async stream whose batches have exactly the declared schema."""
 
     def __init__(self, fragment: _Fragment) -> None:
         self._stream = fragment.frame().execute_stream()
@@ -388,7 +421,7 @@ class _typed_stream:  # noqa: N801
 
 
 def _typed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """The batch under the promised schema; the engine may call a text by its other kind."""
+    """Cast a batch to the declared schema. The engine may return a string column as another string type."""
     if batch.schema.equals(schema):
         return batch
     if len(schema) == 0:
@@ -404,11 +437,12 @@ def _typed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 
 
 def _passed(expression: Expression, batch: pa.RecordBatch) -> Any:
-    """The batch's own array of a plain column; None for anything else."""
+    """Return the batch's array for an expression that is a bare column, or None for any other expression."""
     return batch.column(f"c{expression.id}") if isinstance(expression, Column) else None
 
 
 def _computed(items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> list[Any]:
+    """Evaluate the items row by row in Python, and return one array for each."""
     columns = _referenced(items)
     values = {i: from_arrow(batch.column(f"c{i}"), column.type) for i, column in columns.items()}
     rows = [{i: column[number] for i, column in values.items()} for number in range(batch.num_rows)]
@@ -420,6 +454,7 @@ def _computed(items: tuple[Item, ...], batch: pa.RecordBatch, context: Statement
 
 
 def _referenced(items: Sequence[Item]) -> dict[int, OutputColumn]:
+    """Return the columns that the items refer to, by id."""
     found: dict[int, OutputColumn] = {}
 
     def visit(expression: Expression) -> None:

@@ -1,11 +1,11 @@
-"""Typed expressions as the engine's SQL text.
+"""Renders typed expressions as SQL in DataFusion's generic dialect.
 
-In: an expression and the fragment's :class:`Text` (names of parameters, kernels). Out: SQL in DataFusion's generic
-dialect, every constant typed, every cast written out, nothing left for the engine to guess. Constants are computed here
-in Python and travel as parameters (``$p1``), so that no value is ever quoted.
+Every constant is typed and every cast is explicit, so the engine has nothing to infer. Constants are evaluated in
+Python and passed as parameters (``$p1``), so no value is ever quoted. The fragment's :class:`RenderContext` collects
+those parameters.
 
-What the engine's SQL cannot say or says differently becomes a kernel (``k1(…)``): an Arrow function or the row function
-of :mod:`cratepy.functions`.
+Anything that the engine's SQL lacks, or defines differently, becomes a call to a kernel (``k1(…)``): an Arrow function
+or a row function from :mod:`cratepy.functions`.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ if TYPE_CHECKING:
     from datafusion import ScalarUDF
     from datafusion.user_defined import WindowUDF
 
-#: An argument for kernels that have none: its length is the number of rows.
+#: A dummy argument for kernels that have none. Its length gives them the number of rows.
 _ROW_COUNTER: Final = "random()"
 _CHAIN_MAX: Final = 16
 #: The engine fails on a LIKE whose regular expression has more than 10 MB; one wildcard takes up to 1 kB there.
@@ -116,52 +116,62 @@ _HALVED_CHAIN_MAX: Final = 8
 
 @dataclass(slots=True)
 class Text:
-    """What the text of a fragment refers to: the values of its parameters and its kernels."""
+    """The state of rendering one fragment as SQL: the parameter values, kernels and window functions that the SQL
+    refers to.
+    """
 
     context: StatementContext
     notes: Notes
-    #: What kernels over whole groups may take at once.
+    #: The memory that a kernel over whole groups may use at a time.
     memory_bytes: int = limits.ENGINE_MEMORY_BYTES
     parameters: dict[str, Any] = field(default_factory=dict)
     kernels: list[ScalarUDF] = field(default_factory=list)
-    #: Whether a kernel takes so much time or memory for a row that batches should be short.
+    #: True if a kernel takes so much time or memory per row that batches should be short.
     has_heavy_kernels: bool = False
     window_functions: list[WindowUDF] = field(default_factory=list)
-    #: What the constants take that were computed for the fragment.
+    #: The total size of the constants that were evaluated for the fragment.
     constant_bytes: int = 0
-    #: The bytes of all constants in the text. The engine may repeat each of them for every row of a batch.
+    #: The total size of the constants in the SQL. The engine may repeat each of them for every row of a batch.
     literal_bytes: int = 0
-    #: The expression of copying text functions whose arguments are being rendered.
+    #: The enclosing expression of string-copying functions, while its arguments are being rendered.
     text_copy: TextCopy | None = None
-    #: Values whose identity names a kernel.
+    #: Objects whose ``id()`` is part of a kernel's key. They are kept alive so that the id is not reused.
     kept: list[Any] = field(default_factory=list)
     repetition: Repetition = field(default_factory=Repetition)
     _known_kernels: dict[Any, str] = field(default_factory=dict)
-    #: How often an operand was compared with constants; under the empty text constants that were aggregated.
+    #: How often each operand has been compared with constants. The empty string counts aggregated constants.
     _names_given: Counter[str] = field(default_factory=Counter)
 
     def parameter(self, scalar: Any) -> str:
+        """Register an Arrow scalar as a query parameter and return its placeholder."""
         name = f"p{len(self.parameters) + 1}"
         self.parameters[name] = scalar
         return f"${name}"
 
     def compared(self, operand: str) -> str:
-        """An operand that is compared with constants, under a name of its own each time.
+        """Disguise an operand that is compared with constants, differently each time, to prevent two wrong
+        optimizations.
 
-        The engine joins tests of one operand to a list of values and takes ``x IN (1) AND x IN (2)`` for false, while it is
-        NULL if ``x`` is: NOT makes a wrong row of that. And it does not sort by a column that was found equal to a constant,
-        even if an outer join has since put NULLs into it. It does not see that ``greatest(x)`` is ``x``.
+        The engine merges tests of the same operand into one value list and simplifies ``x IN (1) AND x IN (2)`` to
+        false, although it is NULL if ``x`` is; under NOT that yields a wrong row. It also skips sorting by a column
+        that was found equal to a constant, even if an outer join has since added NULLs to it. It does not recognize
+        that ``greatest(x)`` is ``x``.
         """
         return self._renamed(operand, operand)
 
     def aggregated(self, constant: str) -> str:
-        """A constant that an aggregate takes, under a name of its own each time.
+        """Disguise a constant argument of an aggregate, differently each time, so that the aggregate gets a unique
+        name.
 
-        The engine names an aggregate by its argument's value and refuses two columns of one name: 2 as integer and as bigint.
+        The engine names an aggregate after its argument's value and refuses two columns of the same name, such as for 2
+        as an integer and as a bigint.
         """
         return self._renamed(constant, "")
 
     def _renamed(self, operand: str, key: str) -> str:
+        """Wrap SQL in a combination of no-op ``least`` and ``greatest`` calls that is different each time ``key`` is
+        used.
+        """
         self._names_given[key] += 1
         number = self._names_given[key]
         while number:
@@ -181,7 +191,10 @@ class Text:
         is_light: bool = False,
         checks_sizes: bool = False,
     ) -> str:
-        """The name of a kernel; equal keys share one. ``is_light``: it takes nanoseconds for a row, unless its result is of varying size."""
+        """Register the kernel that ``make`` builds and return its SQL name. Calls with equal keys share one kernel.
+
+        ``is_light`` says that the kernel takes nanoseconds per row. It is ignored if the result has a variable size.
+        """
         self.has_heavy_kernels |= not (checks_sizes or (is_light and pa.types.is_primitive(result)))
         name = self._known_kernels.get(key)
         if name is None:
@@ -193,10 +206,11 @@ class Text:
         return name
 
     def may_fail(self, expression: Expression) -> bool:
-        """Whether the expression can raise for a row of the fragment."""
+        """Return True if evaluating the expression can raise an error for a row of the fragment."""
         return failing.may_fail(expression, self._is_bad_constant)
 
     def _is_bad_constant(self, expression: Expression) -> bool:
+        """Return True if evaluating this constant expression raises an error."""
         if isinstance(expression, Parameter | SubqueryValue) or is_volatile(expression):
             return False
         try:
@@ -207,12 +221,14 @@ class Text:
 
 
 def opaque(sql: str) -> str:
-    """The same value, of which the engine knows neither what it is equal to nor how it is ordered; costs nothing."""
+    """Wrap SQL in a free no-op call, so that the optimizer knows neither what the value equals nor how
+    it is ordered.
+    """
     return f"greatest({sql})"
 
 
 def render(expression: Expression, text: Text) -> str:
-    """The expression as SQL of the Arrow type of its SQL type."""
+    """Render an expression as SQL whose Arrow type corresponds to the expression's SQL type."""
     repetition = text.repetition
     copies, height_of_siblings = repetition.copies, repetition.height
     repetition.copies, repetition.height = copies * repetition.times(expression), repetition.height_of(expression)
@@ -226,7 +242,10 @@ def render(expression: Expression, text: Text) -> str:
 
 
 def render_item(item: Item, text: Text) -> str:
-    """Render an item of a select list. It is shielded if the engine would otherwise expand its column too far."""
+    """Render an item of a select list.
+
+    It gets an optimization barrier if the engine would otherwise inline it too often or too deeply.
+    """
     text.repetition.height = 0
     sql = render(item.expression, text)
     if not text.repetition.define(item):
@@ -259,18 +278,21 @@ def _render_node(expression: Expression, text: Text) -> str:
         case InList():
             return _in_list(expression, text)
         case Aggregate() | Window():
-            raise AssertionError(f"{expression.function} stands inside of an expression")
+            raise AssertionError(f"{expression.function} is nested inside an expression")
         case _:
             assert_never(expression)
 
 
 def conditions_text(conditions: Sequence[Expression], text: Text) -> str:
-    """Conditions of a filter, in the order in which they were written."""
+    """Render a filter's conditions joined by AND, so that they are evaluated in the order they were written."""
     return joined([render(condition, text) for condition in guarded_conditions(conditions, text.may_fail)])
 
 
 def joined(conditions: Sequence[str], word: str = "AND") -> str:
-    """Conditions joined by AND or OR; the engine's parser goes some hundred levels deep."""
+    """Join SQL conditions with AND or OR.
+
+    Long lists form a balanced tree, because the engine's parser nests only a few hundred levels.
+    """
     if len(conditions) <= _CHAIN_MAX:
         return f" {word} ".join(conditions)
     middle = len(conditions) // 2
@@ -278,13 +300,13 @@ def joined(conditions: Sequence[str], word: str = "AND") -> str:
 
 
 def _case(expression: Case, text: Text) -> str:
-    # The ANDs and ORs that the engine makes of a CASE of booleans name a condition up to three times.
+    # The engine rewrites a boolean CASE into ANDs and ORs, which repeat a condition up to three times.
     is_lazy_boolean = expression.type.kind == "boolean" and (
         text.may_fail(expression) or not all(text.repetition.allow(b.condition, 3) for b in expression.branches)
     )
 
     def value(part: Expression) -> str:
-        # The engine makes ANDs and ORs of a CASE of booleans, and computes all of them.
+        # The engine rewrites a boolean CASE into ANDs and ORs and evaluates them all. An integer CASE stays lazy.
         return f"arrow_cast({render(part, text)}, 'Int8')" if is_lazy_boolean else render(part, text)
 
     branches = " ".join(f"WHEN {render(b.condition, text)} THEN {value(b.value)}" for b in expression.branches)
@@ -293,7 +315,10 @@ def _case(expression: Case, text: Text) -> str:
 
 
 def _constant(expression: Expression, text: Text) -> str | None:
-    """The value of an expression without columns; None leaves an error to the rows it concerns."""
+    """Evaluate a constant expression and render it as a literal.
+
+    Return None if it fails, deferring the error to the rows that reach it.
+    """
     try:
         value = value_of(expression, NO_COLUMNS, text.context)
     except CircuitBreaking:
@@ -307,7 +332,7 @@ def _constant(expression: Expression, text: Text) -> str | None:
 
 
 def literal(value: Any, data_type: DataType, text: Text) -> str:
-    """A typed constant."""
+    """Render a value as a constant of the given type."""
     if value is None:
         return arrow_cast("NULL", data_type)
     if isinstance(value, bool):
@@ -423,7 +448,7 @@ def _comparison_operands(call: Call) -> Sequence[Expression]:
 
 
 def _may_fill(template: str, arguments: Sequence[Expression], text: Text) -> bool:
-    """Return whether every argument may be repeated as often as the template names it."""
+    """Return True if every argument may be duplicated as often as the template mentions it."""
     as_list = template.count("{args}")
     return all(
         text.repetition.allow(argument, as_list + template.count(f"{{{place}}}"))
@@ -432,7 +457,9 @@ def _may_fill(template: str, arguments: Sequence[Expression], text: Text) -> boo
 
 
 def _logic(expression: Call, text: Text) -> str:
-    """Render AND or OR. An operand that can fail is computed only for the rows that those before it leave undecided."""
+    """Render AND or OR. An operand that can fail is evaluated only for the rows that earlier operands
+    leave undecided.
+    """
     function, word = expression.function, expression.function.removeprefix("op_").upper()
     chained = operands(expression, function)
     if not any(text.may_fail(operand) for operand in chained[1:]):
@@ -448,7 +475,11 @@ def _logic(expression: Call, text: Text) -> str:
 
 
 def _bind_coalesce(call: Call, text: Text) -> Expression | None:
-    """Return the COALESCE with an argument bound if the engine, which makes a CASE of it, may not repeat that one."""
+    """Rewrite a COALESCE to evaluate an argument only once (BIND) if it is too large to duplicate. Return None if none
+    is.
+
+    The engine rewrites COALESCE as a CASE, which repeats its arguments.
+    """
     times = 4 if call.type.kind == "boolean" else 2
     arguments = call.arguments
     place = next((i for i, one in enumerate(arguments[:-1]) if not text.repetition.allow(one, times)), None)
@@ -481,7 +512,7 @@ def _bound(expression: Call, text: Text) -> str:
 
 
 def _quantified(expression: Call, text: Text) -> str | None:
-    """operand OP ANY/ALL (constant array); None if it has to be judged row by row."""
+    """Render ``operand OP ANY/ALL (constant array)``. Return None if it has to be evaluated row by row."""
     operand, array = expression.arguments
     symbol, is_all = expression.function[len("op_any_") :], expression.function.startswith("op_all_")
     if array.type.element != operand.type or not has_plain_values(operand.type) or symbol not in _ORDERS:
@@ -506,6 +537,7 @@ _ORDERS: Final = frozenset({"=", "<>", "<", "<=", ">", ">="})
 
 
 def _member(operand: Expression, values: Sequence[Any], text: Text, *, is_all: bool) -> str:
+    """Render ``operand = ANY (values)``, or ``operand <> ALL (values)`` if ``is_all``, as a set lookup kernel."""
     text.kept.append(values)
     name = text.kernel(
         ("member", id(values), is_all),
@@ -522,7 +554,11 @@ _DECIMAL_COMPARISONS: Final = frozenset(f"op_{symbol}" for symbol in _ORDERS)
 
 
 def _as_decimals(comparison: Call, text: Text) -> Call:
-    """A decimal beside a numeric of any size that is known now (a parameter): compared as decimals, if one holds both."""
+    """Rewrite the comparison of a decimal with a constant unbounded numeric, such as a parameter, to use a decimal type
+    that holds both.
+
+    Return the comparison unchanged if there is no such type.
+    """
     for place, argument in enumerate(comparison.arguments):
         other = comparison.arguments[1 - place]
         if argument.type != NUMERIC or not isinstance(argument, Cast) or has_columns(other) or is_volatile(other):
@@ -543,10 +579,11 @@ _NULL_SAFE: Final = frozenset({"op_is_distinct_from", "op_is_not_distinct_from"}
 
 
 def _null_safe(expression: Call, arguments: Sequence[str], template: str) -> str:
-    """``IS [NOT] DISTINCT FROM``, kept from the engine's joins: of two columns as equalities of what is never NULL.
+    """Render ``IS [NOT] DISTINCT FROM`` so that the engine does not use its own operator as a join key.
 
-    A join by the engine's own ``IS NOT DISTINCT FROM`` takes NULL for equal to NULL in every equality, also in those that come
-    to it later, out of a WHERE around it.
+    A join on the engine's ``IS NOT DISTINCT FROM`` treats NULLs as equal in all its equalities, including those pushed
+    into it later from an enclosing WHERE. Two columns are therefore compared by equalities of values that are never
+    NULL.
     """
     left, right = expression.arguments
     are_columns = isinstance(left, Column) and isinstance(right, Column)
@@ -558,7 +595,10 @@ def _null_safe(expression: Call, arguments: Sequence[str], template: str) -> str
 
 
 def _is_good_pattern(expression: Call, text: Text) -> bool:
-    """Whether the pattern is known, well-formed and short; the engine's LIKE does not check its form."""
+    """Return True if the engine's LIKE can use the pattern: it is constant and short.
+
+    Raise an error if it is malformed, which the engine does not check.
+    """
     if has_columns(expression.arguments[1]):
         return False
     pattern = value_of(expression.arguments[1], NO_COLUMNS, text.context)
@@ -569,12 +609,15 @@ def _is_good_pattern(expression: Call, text: Text) -> bool:
 
 _UNITS_OF_THE_CLOCK: Final = frozenset({"second", "minute", "hour", "day"})
 _UNITS_OF_THE_CALENDAR: Final = frozenset({"week", "month", "quarter", "year"})
-#: Between these years the engine has the calendar: its timestamps are nanoseconds in 64 bits.
+#: The range of dates that the engine's calendar supports: its timestamps are 64-bit nanoseconds.
 _ENGINES_CALENDAR: Final = ("1678-01-01", "2262-01-01")
 
 
 def _truncation(expression: Call, arguments: list[str], text: Text) -> str | None:
-    """The engine's date_trunc for a unit known beforehand; ours for the years it does not reach."""
+    """Return a SQL template for ``date_trunc`` with a constant unit, or None if our kernel must handle all rows.
+
+    The template uses the engine's function, and falls back to our kernel for years outside the engine's range.
+    """
     if has_columns(expression.arguments[0]):
         return None
     unit = value_of(expression.arguments[0], NO_COLUMNS, text.context)
@@ -590,7 +633,8 @@ def _truncation(expression: Call, arguments: list[str], text: Text) -> str | Non
     return f"CASE WHEN {timestamps} BETWEEN {first} AND {last} THEN {native} ELSE {ours} END"
 
 
-#: Patterns that Rust's regex reads as we do: characters, simple classes, groups, and repetitions of anything but groups.
+#: Patterns that Rust's regex interprets as we do: characters, simple classes, groups, and repetitions of anything but
+#: groups.
 _COMMON_PATTERN: Final = re.compile(
     r"(?:(?:[\w ./:,;=@#%&'-]|\\[.?*+()|\[\]]|\[\^?(?:\w-\w|[\w ./:,;=@#%?])++\])(?:[*+?]\??)?|\((?:\?:)?|\)\??|[|^$])++",
     re.ASCII,
@@ -599,7 +643,11 @@ _COMMON_CHARS_MAX: Final = 200
 
 
 def _first_replaced(expression: Call, text: Text) -> str | None:
-    """The engine's regexp_replace for texts of one line, if pattern and replacement are known and mean the same there."""
+    """Return a SQL template that uses the engine's ``regexp_replace`` for single-line strings and our kernel for
+    others.
+
+    Return None unless the pattern and the replacement are literals that mean the same in the engine.
+    """
     match expression.arguments:
         case (Column(), Literal(str() as pattern), Literal(str() as new)) if len(pattern + new) <= _COMMON_CHARS_MAX:
             if not _COMMON_PATTERN.fullmatch(pattern) or not re.fullmatch(r"[^$\\]*(\$1(?!\d))?[^$\\]*", new):
@@ -618,7 +666,7 @@ def _first_replaced(expression: Call, text: Text) -> str | None:
 
 
 def _copied_arguments(call: Call, text: Text) -> list[str]:
-    """Render the arguments of a function that the engine computes by copying texts, each with a check of its size."""
+    """Render the arguments of a built-in engine function that copies strings, each with a size check."""
     outer = text.text_copy
     copy = outer or describe_copy(call, lambda constant: _constant_bytes(constant, text))
     rendered = []
@@ -641,10 +689,11 @@ def _constant_bytes(constant: Expression, text: Text) -> int:
     try:
         return value_bytes(value_of(constant, NO_COLUMNS, text.context))
     except CrateError:
-        return 0  # Rendering it raises the error, or leaves it to the rows.
+        return 0  # Rendering it raises the error or defers it to the rows.
 
 
 def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, arguments: list[str], text: Text) -> str:
+    """Render a call of one of our own functions as a kernel, using its Arrow implementation if it has one."""
     declaration = declaration_of(name)
     fast = declaration.arrow(types, result) if declaration.arrow is not None else None
 
@@ -677,7 +726,7 @@ def _kernel_call(name: str, types: tuple[DataType, ...], result: DataType, argum
 
 
 def set_call(expression: Expression, text: Text) -> str:
-    """A set-returning call as an array of what it returns for the row."""
+    """Render a set-returning call as an array of the values it returns for each row."""
     count = SET_ROWS_MAX + 1
     match expression:
         case Call(function=name, arguments=(call, Literal(int() as wanted))) if name == FIRST_ROWS:
@@ -709,7 +758,10 @@ def set_call(expression: Expression, text: Text) -> str:
 
 
 def check_unnested(column: OutputColumn, sets: Sequence[Item], text: Text) -> str:
-    """Render a column that passes the set-returning calls ``s<id>``; an array gets the check of its copies' size."""
+    """Render a column that is carried along while the sets ``s<id>`` are unnested.
+
+    An array column gets a check of the size of its copies.
+    """
     if column.type.kind != "array":
         return f"c{column.id}"
     types = arrow_types([column.type, *(array_of(item.expression.type) for item in sets)])
@@ -734,14 +786,14 @@ def _in_list(expression: InList, text: Text) -> str:
             values = [value_of(item, NO_COLUMNS, text.context) for item in expression.items]
             return _member(operand, values, text, is_all=False)
     if others:
-        # The engine takes a CASE over columns for a constant among the items of a list.
+        # Inside an IN list, the engine mistakes a CASE over columns for a constant.
         tests = _equalities(expression, others, text)
         if constants := tuple(item for item in expression.items if not has_columns(item)):
             tests.append(_in_list(InList(operand, constants), text))
         return f"({joined(tests, 'OR')})"
     rendered = [(render(comparison_key(item), text), arrow_cast("NULL", item.type)) for item in expression.items]
     items = [item for item, null in rendered if item != null]
-    # A NULL among them is put beside: the engine makes `a NOT IN (NULL) AND a IN (1)` to `a IN (1)`.
+    # A NULL item is rendered separately, because the engine simplifies `a NOT IN (NULL) AND a IN (1)` to `a IN (1)`.
     null = "" if len(items) == len(rendered) else arrow_cast("NULL", expression.type)
     if not items:
         return null
@@ -750,7 +802,7 @@ def _in_list(expression: InList, text: Text) -> str:
 
 
 def _equalities(expression: InList, items: Sequence[Expression], text: Text) -> list[str]:
-    """The operand compared with each of the items."""
+    """Render an equality between the IN list's operand and each of the items."""
     return [render(Call("op_=", (expression.operand, item), expression.type), text) for item in items]
 
 
@@ -758,14 +810,14 @@ def _equalities(expression: InList, items: Sequence[Expression], text: Text) -> 
 
 
 def sort_keys(keys: Sequence[SortKey], text: Text) -> str:
-    """Render an order. A key that repeats an earlier one decides nothing, and fails inside of an aggregate."""
+    """Render the keys of an ORDER BY. A repeated key is dropped: it has no effect, and fails inside an aggregate."""
     directions: dict[str, str] = {}
     for key in keys:
         directions.setdefault(_sort_value(key.expression, text), direction(key))
     return ", ".join(map("".join, directions.items()))
 
 
-#: Kinds that the engine has no order for → the function whose values have it, and their type.
+#: For each kind that the engine cannot order: the function that computes a sort key, and that key's type.
 SORTED_BY: Final = {
     "interval": ("_interval_length", BIGINT),
     "ip": ("_address_order", TEXT),

@@ -1,8 +1,7 @@
-"""DataFusion's and Arrow's error texts as errors of the taxonomy; their own words never reach a client.
+"""Translates DataFusion's and Arrow's error messages into our own errors. Their wording never reaches a client.
 
-In: an exception of the engine and the error a kernel noted before it (kernels raise CrateErrors, which lose their class
-on the way through the engine). Out: a CrateError. What is not recognised is a bug: it is logged whole and told as an
-internal error.
+Kernels raise CrateErrors, but those lose their class on the way through the engine, so a kernel's error is recorded
+beforehand and takes precedence. An unrecognized error is a bug: it is logged in full and reported as an internal error.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ _PATTERNS: Final[tuple[tuple[re.Pattern[str], type[CrateError], str], ...]] = (
 _EXHAUSTED: Final = re.compile(
     "Resources exhausted|Failed to allocate|Memory Exhausted|MemoryError|malloc of size", re.I
 )
-#: Texts of one batch of the engine are less than 2 GB.
+#: The strings of one engine batch must total less than 2 GB.
 _BATCH_TOO_LARGE: Final = re.compile(f"{BatchTooLarge.__name__}|[oO]ffset ?[oO]verflow")
 
 
@@ -61,30 +60,42 @@ _OF_FILES: Final = re.compile("Parquet|Object ?Store")
 
 
 class FilesNotDecoded(BadCopyFileFormat):
-    """The engine could not read its Parquet files. It tells neither which nor where, so our own reader is asked next."""
+    """The engine could not read its Parquet files.
+
+    It does not say which file or where, so the read is retried with our own reader.
+    """
 
 
 def is_exhausted(error: BaseException) -> bool:
-    """Whether the engine ran out of the memory it may use."""
+    """Return True if the error means that the engine ran out of memory."""
     return isinstance(error, MemoryError) or _EXHAUSTED.search(str(error)) is not None
 
 
 class GroupsExhausted(Exception):
-    """Groups did not fit the pool, before any row was given. It is for the caller who has asked to be told."""
+    """An aggregation's groups did not fit in the memory pool, and no row has been output.
+
+    Raised only if the caller asked for it.
+    """
 
 
 def is_exhausted_by_groups(error: BaseException) -> bool:
-    """The engine names the operator that asked last, which may be the one that hands groups to another thread."""
+    """Return True if the engine probably ran out of memory in an aggregation.
+
+    The message names the operator that allocated last, which may be the one that passes groups to another thread.
+    """
     return is_exhausted(error) and re.search("Join|Sort|TopK|Window", str(error)) is None
 
 
 def is_batch_too_large(error: BaseException) -> bool:
-    """Whether a function made too much of one batch of rows."""
+    """Return True if the error means that a function's result for one batch was too large."""
     return isinstance(error, BatchTooLarge) or _BATCH_TOO_LARGE.search(str(error)) is not None
 
 
 def translated(error: BaseException, *, noted: CrateError | None, job_id: str, memory_bytes: int) -> CrateError:
-    """The error to tell. ``noted`` is what a kernel raised, if one did."""
+    """Convert an exception from the engine into the error for the client.
+
+    ``kernel_error`` is the error that a kernel raised, if any.
+    """
     if noted is not None:
         return noted
     if isinstance(error, CrateError):
@@ -112,6 +123,7 @@ def killed(job_id: str) -> JobKilled:
 
 
 def exhausted(job_id: str, memory_bytes: int) -> CircuitBreaking:
+    """Return the error for a statement that exceeded its memory limit."""
     return CircuitBreaking(
         f"Allocating memory for job {job_id} failed: the statement needs more than the limit of {memory_bytes} bytes "
         "(engine memory: see the settings memory.limit and memory.operation_limit)"

@@ -43,7 +43,10 @@ from cratepy.model.types import BOOLEAN, DOUBLE, INTEGER, REAL
 
 
 def apply_comparison_keys(relation: Relation) -> Relation:
-    """Return a tree with the same output columns. The given tree has no subqueries."""
+    """Rewrite sorts, groups, set operations and windows to compare floats by their comparison keys.
+
+    The output columns stay the same. The tree must not contain subqueries.
+    """
 
     def unused_ids() -> Iterator[int]:
         yield from itertools.count(largest_id(relation) + 1)
@@ -57,10 +60,10 @@ def key_order(keys: Sequence[SortKey]) -> tuple[SortKey, ...]:
 
 
 def split_off_nan(condition: Expression) -> list[Expression]:
-    """Return conditions that mean the same, in which no equality of floats is given a NaN.
+    """Rewrite a join condition into equivalent conditions in which no float equality ever sees a NaN.
 
-    The engine's sort-merge semi and anti joins panic if a key that is NaN stands at the end of a batch (apache/datafusion
-    issue 25133).
+    The engine's sort-merge semi and anti joins panic if a NaN key is at the end of a batch (apache/datafusion issue
+    25133).
     """
     match condition:
         case Call(function="op_not", arguments=(Call(function="op_is_distinct_from") as negated,)):
@@ -127,7 +130,10 @@ class _Rewriter:
         return Project(groups, (*shown, *passing(output_columns(grouping)[len(shown) :])))
 
     def _original_value(self, value: Column, key: Column, aggregates: list[Item]) -> Expression:
-        """Return the value of a group with this key. The aggregate that it needs is appended."""
+        """Return an expression that recovers an original value from a group's comparison key.
+
+        Append the aggregate that it needs.
+        """
         kind = value.type
         if kind.kind not in FLOAT_KINDS:
             return self._add(aggregates, Aggregate("min" if is_text(kind) else "any_value", (value,), kind))
@@ -137,7 +143,9 @@ class _Rewriter:
         return Case((Branch(is_negative, Call("op_negate", (Call("abs", (key,), kind),), kind)),), key, kind)
 
     def _set_operation_as_groups(self, operation: SetOperation) -> Relation:
-        """Group the rows of all branches, and keep the groups that occur in the right branches."""
+        """Rewrite UNION, INTERSECT or EXCEPT as a grouping of all branches' rows, filtered by the branches that each
+        group occurs in.
+        """
         values = tuple(OutputColumn(next(self._ids), column.name, column.type) for column in operation.columns)
         origin = OutputColumn(next(self._ids), "", INTEGER)
         branches = tuple(
@@ -149,7 +157,7 @@ class _Rewriter:
         aggregates: list[Item] = []
         conditions: list[Expression] = []
         if operation.kind != "union":
-            # INTERSECT wants some row of each branch. EXCEPT wants all rows to be of the first.
+            # INTERSECT needs a row from each branch. EXCEPT needs all rows to come from the first.
             function, count = ("bool_or", len(branches)) if operation.kind == "intersect" else ("bool_and", 1)
             for number in range(count):
                 is_of_branch = Call("op_=", (column_of(origin), Literal(number, INTEGER)), BOOLEAN)
@@ -158,9 +166,10 @@ class _Rewriter:
         return Project(Filter(groups, conjunction(conditions)), passing(operation.columns)) if conditions else groups
 
     def _canonicalize_rows(self, branch: Relation) -> Relation:
-        """Prepare a branch of a recursive UNION, in which the engine compares whole rows.
+        """Canonicalize the floats in a branch of a recursive UNION, in which the engine compares whole rows.
 
-        The engine takes the two zeros for equal there, except inside of arrays and objects, where -0.0 becomes 0.0.
+        The engine treats the two zeros as equal there, except inside arrays and objects, where this turns -0.0 into
+        0.0.
         """
         items: list[Item] = []
         for column in map(column_of, output_columns(branch)):

@@ -31,7 +31,8 @@ _PICKING: Final = frozenset({"first_value", "last_value", "nth_value", "min", "m
 
 
 def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
-    """Return a tree with the same output columns in which the input of such windows has columns of their sizes.
+    """Add columns that measure the result size of each window function that copies its frame. The output columns stay
+    the same.
 
     Functions that pick one value are measured only with ``has_wide_rows``, because measuring is not free.
     """
@@ -63,7 +64,10 @@ def needs_whole_partition(window: Window) -> bool:
 
 
 def _add_by_frame(measures: list[Window]) -> Iterator[Window]:
-    """Yield one window for all that measure the same frames. The engine fails on windows that turn out to be equal."""
+    """Merge the size windows that have the same frame into one that adds their sizes.
+
+    The engine fails on windows that turn out equal.
+    """
     by_frame: dict[bytes, list[Window]] = {}
     for measure in measures:
         by_frame.setdefault(msgspec.msgpack.encode(msgspec.structs.replace(measure, arguments=())), []).append(measure)
@@ -79,7 +83,9 @@ def _add(terms: list[Expression]) -> Expression:
 
 
 def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
-    """Return a window that computes the bytes of the result of ``window``; None if they are few."""
+    """Return a window that computes the size in bytes of each result of ``window``, or None if the
+    results are small.
+    """
     gathers = _gathers(window)
     if not gathers and not (has_wide_rows and window.function in _PICKING):
         return None
@@ -93,7 +99,9 @@ def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
 
 
 def _gathers(window: Window) -> bool:
-    """Return True if it is an aggregate that the engine has no SQL for, so that its values become a list."""
+    """Return True if the window is an aggregate that the engine lacks, so that each frame's values are collected into a
+    list.
+    """
     if not is_aggregate(window.function):
         return False
     sql = aggregate_of(window.function).sql
@@ -103,8 +111,9 @@ def _gathers(window: Window) -> bool:
 
 
 def _value_bytes(value: Expression) -> Expression:
+    """Return an expression that estimates the size of the value in bytes."""
     element = Literal(_ELEMENT_BYTES, INTEGER)
-    # The engine holds objects as texts, but a constant is computed in Python, where an object is none.
+    # The engine holds objects as strings, but a constant is evaluated in Python, where an object is not a string.
     is_measurable_text = value.type.kind == "text" or (is_text(value.type) and has_columns(value))
     if is_volatile(value) or not (is_measurable_text or value.type.kind == "array"):
         return element

@@ -1,12 +1,13 @@
-"""Keeps what can raise from being computed for rows that do not need it.
+"""Rewrites expressions for short-circuit evaluation, so that one that can raise is evaluated only for the rows that
+need it.
 
-The engine computes both sides of AND and OR for all rows of a batch, the arguments of an aggregate before its FILTER, and
-it turns a CASE of booleans into ANDs and ORs. Only a CASE of another type is computed branch by branch. So each part that
-can raise is put into one, behind the condition under which it is needed::
+The engine evaluates both sides of AND and OR for all rows of a batch, evaluates an aggregate's arguments before its
+FILTER, and turns a boolean CASE into ANDs and ORs. Only a CASE of another type is evaluated branch by branch. Each
+subexpression that can raise is therefore wrapped in such a CASE, guarded by the condition under which it is needed::
 
-    a <> 0 AND 10 / a > 3      a <> 0 AND (CASE WHEN a <> 0 THEN 10 / a END) > 3
+  a <> 0 AND 10 / a > 3    becomes    a <> 0 AND (CASE WHEN a <> 0 THEN 10 / a END) > 3
 
-In and out: typed expressions. What cannot raise stays as it is.
+Expressions that cannot raise are left unchanged.
 """
 
 from __future__ import annotations
@@ -26,23 +27,27 @@ _COMPARISONS: Final = frozenset({"op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>
 
 
 def guarded_conditions(conditions: Sequence[Expression], may_fail: MayFail) -> list[Expression]:
-    """Conditions of a filter: each is needed for the rows that all before it hold for."""
+    """Rewrite a filter's conditions so that one that can raise is evaluated only for the rows that pass all earlier
+    ones.
+    """
     count = _safe_count(conditions, may_fail)
     if count == len(conditions) or len(conditions) == 1:
         return list(conditions)
     if any(map(is_volatile, conditions[:count])):
-        return [_in_order(conditions, may_fail)]  # As a guard, a volatile condition would be computed twice.
+        return [_in_order(conditions, may_fail)]  # A volatile guard would be evaluated twice.
     safe, rest = list(conditions[:count]), _in_order(conditions[count:], may_fail)
     return [*safe, _needed(_chain("op_and", safe), rest, may_fail)] if safe else [rest]
 
 
 def _safe_count(conditions: Sequence[Expression], may_fail: MayFail) -> int:
-    """How many stand before the first that can raise."""
+    """Return the number of conditions before the first one that can raise."""
     return next((i for i, condition in enumerate(conditions) if may_fail(condition)), len(conditions))
 
 
 def _in_order(conditions: Sequence[Expression], may_fail: MayFail) -> Expression:
-    """True for the rows that all hold for. Halves, so that many conditions are not as many levels deep."""
+    """Return the conjunction of the conditions with left-to-right short-circuit evaluation, as a balanced tree to limit
+    its depth.
+    """
     if len(conditions) == 1:
         return conditions[0]
     middle = len(conditions) // 2
@@ -59,12 +64,14 @@ def halves(function: str, chained: Sequence[Expression]) -> tuple[Expression, Ex
 
 
 def guarded_operand(function: str, first: Expression, second: Expression, may_fail: MayFail) -> Expression:
-    """Return the second operand of AND or OR, computed only for the rows that the first has not decided."""
+    """Return the second operand of AND or OR, guarded so that it is evaluated only for the rows that the first leaves
+    undecided.
+    """
     return _needed(Call("op_not", (_decides(function, first),), BOOLEAN), second, may_fail)
 
 
 def chain_as_case(function: str, chained: Sequence[Expression]) -> Case:
-    """Return a chain of AND or OR as a CASE, which names each operand twice however long the chain is."""
+    """Return a chain of AND or OR as a CASE, which mentions each operand twice however long the chain is."""
     decided, undecided = (FALSE, TRUE) if function == "op_and" else (TRUE, FALSE)
     deciding = [Branch(_decides(function, operand), decided) for operand in chained]
     unknown = [Branch(Call("op_isnull", (operand,), BOOLEAN), _null(BOOLEAN)) for operand in chained]
@@ -72,15 +79,22 @@ def chain_as_case(function: str, chained: Sequence[Expression]) -> Case:
 
 
 def _decides(function: str, operand: Expression) -> Expression:
+    """Return an expression that is true where the operand alone decides the AND (it is false) or the
+    OR (it is true).
+    """
     return Call("op_is_false" if function == "op_and" else "op_is_true", (operand,), BOOLEAN)
 
 
 def _chain(function: str, operands: Sequence[Expression]) -> Expression:
+    """Combine the operands with AND or OR as a balanced tree."""
     return operands[0] if len(operands) == 1 else Call(function, halves(function, operands), BOOLEAN)
 
 
 def _needed(condition: Expression, value: Expression, may_fail: MayFail) -> Expression:
-    """The value where the condition holds, elsewhere NULL or what NULL operands make of it."""
+    """Guard ``value`` so that it is evaluated only where ``condition`` holds. Elsewhere the result is NULL.
+
+    In a comparison, only the operands that can raise are guarded.
+    """
     if isinstance(value, Call) and value.function in _COMPARISONS:
         if not any(argument.type == BOOLEAN for argument in value.arguments):
             arguments = tuple(when(condition, a) if may_fail(a) else a for a in value.arguments)
@@ -89,6 +103,7 @@ def _needed(condition: Expression, value: Expression, may_fail: MayFail) -> Expr
 
 
 def when(condition: Expression, value: Expression) -> Case:
+    """Return ``CASE WHEN condition THEN value END``."""
     return Case((Branch(condition, value),), _null(value.type), value.type)
 
 
@@ -97,8 +112,10 @@ def _null(data_type: DataType) -> Literal:
 
 
 def guarded_join(conditions: Sequence[Expression], left: frozenset[int], may_fail: MayFail) -> list[Expression]:
-    """Conditions of a join whose left side has the columns ``left``. An equality of both sides stays one, because rows are
-    found by it: what it compares is needed for the rows of its side that the conditions on this side alone hold for.
+    """Guard the conditions of a join that can raise. ``left`` has the ids of the left side's columns.
+
+    An equality between the two sides stays an equality, because the join uses it as a key. Each of its operands is
+    guarded by the conditions that refer only to that operand's side.
     """
     if not any(may_fail(condition) for condition in conditions):
         return list(conditions)
@@ -113,13 +130,14 @@ def guarded_join(conditions: Sequence[Expression], left: frozenset[int], may_fai
 
 
 def _is_key(condition: Expression, left: frozenset[int]) -> bool:
-    """Whether it is an equality of something of the left and something of the right."""
+    """Return True if the condition equates an expression of the join's left side with one of its right side."""
     if not isinstance(condition, Call) or condition.function != "op_=":
         return False
     return sorted(_side(argument, left) for argument in condition.arguments) == ["left", "right"]
 
 
 def _side(expression: Expression, left: frozenset[int]) -> str:
+    """Return "left" or "right" if the expression refers to only that side of the join, and "both" otherwise."""
     ids = {part.id for part in subexpressions(expression) if isinstance(part, Column)}
     if ids and ids <= left:
         return "left"
@@ -127,6 +145,7 @@ def _side(expression: Expression, left: frozenset[int]) -> str:
 
 
 def _guarded_key(key: Expression, safe: Sequence[Expression], left: frozenset[int], may_fail: MayFail) -> Expression:
+    """Guard each operand of a join equality that can raise with the safe conditions on its own side."""
     assert isinstance(key, Call)
     arguments = []
     for argument in key.arguments:
@@ -137,7 +156,9 @@ def _guarded_key(key: Expression, safe: Sequence[Expression], left: frozenset[in
 
 
 def guarded_arguments(function: Aggregate, may_fail: MayFail) -> Aggregate:
-    """The arguments of an aggregate are needed for the rows that its FILTER lets through."""
+    """Guard the aggregate's arguments that can raise, so that they are evaluated only for the rows that pass its
+    FILTER.
+    """
     condition = function.filter
     if condition is None or not any(may_fail(argument) for argument in function.arguments):
         return function

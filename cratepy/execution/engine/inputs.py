@@ -1,8 +1,8 @@
-"""The leaves of a fragment as numbered inputs of record batches.
+"""Binds the leaves of a fragment to numbered inputs of record batches.
 
-In: a tree and the inputs its caller brings, one per scan or exchange leaf, left to right. Out: the same tree in which
-every leaf is an ``ExchangeInput`` whose ``phase`` is the number of its input, and all inputs: the caller's, and those made
-here of literal rows and table functions. A scan's filter becomes a Filter: the source may have used it, the engine applies it.
+The caller supplies one input per scan or exchange leaf, from left to right. Inputs for VALUES and table functions are
+created here. In the resulting tree every leaf is an ``ExchangeInput`` whose ``phase`` is the number of its input. A
+scan's filter becomes a Filter operator: the source may have used it to skip rows, but the engine applies it.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ from cratepy.model.types import BIGINT
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 
-#: The name of the column an input without columns has, because batches without columns forget their rows.
+#: The name of the dummy column in an input without columns. A batch without columns loses its row count.
 ROW_MARKER: Final = "none"
 _BATCH_ROWS: Final = 8_192
-#: Rows of a table function that are made at once before it is refused.
+#: The most rows of a table function that are materialized. More are refused.
 TABLE_FUNCTION_ROWS_MAX: Final = 20_000_000
-#: A series of at most so many numbers is made as a batch; a longer one is left to the engine, which makes it piece by piece.
+#: A series of up to this many numbers is materialized. The engine generates a longer one incrementally.
 SERIES_ROWS_MAX: Final = 100_000
-#: Rows that a set-returning function in the select list may make of one row.
+#: The most rows that a set-returning function in the select list may produce for one input row.
 SET_ROWS_MAX: Final = 5_000_000
 #: ``FIRST_ROWS(call, n)`` stands for the first n rows of a set-returning call. It exists only inside of the engine.
 FIRST_ROWS: Final = "_first_rows"
@@ -65,42 +65,48 @@ class Unread(Protocol):
     def row_count(self) -> int: ...
 
     def memory_bytes(self) -> int:
-        """About what they take when they are read."""
+        """Estimate the memory that the rows take once they are read."""
 
     def read(self) -> pa.RecordBatch: ...
 
 
 @dataclass(frozen=True, slots=True)
 class ParquetFiles:
-    """Files that the engine decodes. ``schema`` has a field for each column of the input, under its name in the files."""
+    """Parquet files that the engine decodes itself.
+
+    ``schema`` has a field for each column of the input, under its name in the files.
+    """
 
     paths: tuple[str, ...]
     schema: pa.Schema
     row_count: int
-    #: Rows outside of these are not wanted.
+    #: Rows outside these ranges may be skipped.
     ranges: Sequence[ColumnRange]
 
 
 @dataclass(frozen=True, slots=True)
 class FileChunks:
-    """Files that are cut into chunks as they are read; the engine's threads take one each, and parse it. It may scan them only once."""
+    """Files that are split into chunks as they are read.
 
-    #: Gives for each chunk what parses it.
+    Each engine thread takes a chunk and parses it. They can be scanned only once.
+    """
+
+    #: Yields, for each chunk, a function that parses it.
     chunks: Callable[[], Iterator[Callable[[], pa.RecordBatch]]]
-    #: A guess.
+    #: An estimate.
     row_count: int
 
 
 @dataclass(frozen=True, slots=True)
 class FragmentInput:
-    """Rows for one leaf: the columns (fields ``c<id>``) and, for each partition, its batches."""
+    """The rows for one leaf of a fragment: its columns (fields ``c<id>``) and the batches of each partition."""
 
     columns: tuple[OutputColumn, ...]
     partitions: list[list[pa.RecordBatch]]
-    #: Instead of the batches.
+    #: Rows that have not been read yet, as an alternative to batches.
     unread: Sequence[Unread] = ()
     files: ParquetFiles | FileChunks | None = None
-    #: The engine is to take one batch at a time, on its own threads, however few they are.
+    #: True if the engine must pull one batch at a time on its own threads, however few there are.
     is_streamed: bool = False
 
     @property
@@ -111,7 +117,7 @@ class FragmentInput:
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """A long run of numbers, made by the engine: ``first``, ``first + step`` … ``last``."""
+    """A long integer series that the engine generates: ``first``, ``first + step`` … ``last``."""
 
     columns: tuple[OutputColumn, ...]
     first: int
@@ -127,7 +133,7 @@ EngineInput = FragmentInput | Series
 
 
 def unread_bytes(given: EngineInput) -> int:
-    """About what the input will take when it is read, by its largest part."""
+    """Estimate the memory of the input's unread rows once they are read, by extrapolating from its largest block."""
     if isinstance(given, Series) or not given.unread:
         return 0
     largest = max(given.unread, key=lambda part: part.row_count)
@@ -141,6 +147,7 @@ class _Binder:
         self.inputs: list[EngineInput] = []
 
     def bound(self, relation: Relation) -> Relation:
+        """Return the relation with its leaves replaced by numbered inputs."""
         match relation:
             case Scan() | KeyRead() | SystemScan():
                 leaf = self._input(next(self._given), output_columns(relation))
@@ -163,7 +170,10 @@ class _Binder:
                 return with_children(relation, [self.bound(child) for child in children(relation)])
 
     def _with_first_rows(self, limit: Limit) -> Relation | None:
-        """Bind a LIMIT whose rows come straight from set-returning functions, which then make only those rows."""
+        """Bind a LIMIT directly above set-returning functions, so that they generate only the rows it needs.
+
+        Return None for any other LIMIT.
+        """
         source, projections = limit.child, []
         while isinstance(source, Project):
             projections.append(source)
@@ -189,6 +199,7 @@ class _Binder:
         return bound
 
     def _input(self, given: EngineInput, columns: tuple[OutputColumn, ...]) -> ExchangeInput:
+        """Register an input and return a leaf that reads it."""
         self.inputs.append(given)
         return ExchangeInput(len(self.inputs) - 1, columns)
 
@@ -196,18 +207,24 @@ class _Binder:
 def bind(
     relation: Relation, given: Sequence[FragmentInput], context: StatementContext
 ) -> tuple[Relation, list[EngineInput]]:
-    """The tree over numbered inputs, and the inputs."""
+    """Replace the tree's leaves with numbered inputs.
+
+    Return the new tree and all inputs, including those created for VALUES and table functions.
+    """
     binder = _Binder(given, context)
     return binder.bound(relation), binder.inputs
 
 
 def _first_rows(call: Expression, count: int) -> Expression:
+    """Limit a ``generate_series`` call to its first ``count`` rows. Other calls are returned unchanged."""
     is_series = isinstance(call, Call) and call.function == "generate_series"
     return Call(FIRST_ROWS, (call, Literal(count, BIGINT)), call.type) if is_series else call
 
 
 def _endless_series(relation: ProjectSet, context: StatementContext) -> Series | None:
-    """Return ``SELECT generate_series(…)`` without FROM as a stream, if it is too long to be made as one array."""
+    """Return ``SELECT generate_series(…)`` without FROM as a streamed series if it is too long for one array, or else
+    None.
+    """
     match relation:
         case ProjectSet(Values(rows=((),)), (Item(expression=Call("generate_series") as call),)):
             if any(has_columns(argument) or is_volatile(argument) for argument in call.arguments):
@@ -222,7 +239,7 @@ def _is_correlated(expression: Any) -> bool:
     return any(isinstance(part, OuterColumn) for part in subexpressions(expression))
 
 
-# --- rows made here --------------------------------------------------------------------------------------------------
+# --- inputs from VALUES and table functions ---
 
 
 def values_input(relation: Values, context: StatementContext) -> FragmentInput:
@@ -231,7 +248,10 @@ def values_input(relation: Values, context: StatementContext) -> FragmentInput:
 
 
 def rows_input(columns: tuple[OutputColumn, ...], rows: Iterator[Sequence[Any]] | Any) -> FragmentInput:
-    """Rows of SQL values as batches. Raises CircuitBreaking for more than a node should hold at once."""
+    """Convert rows of SQL values into an input.
+
+    Raise CircuitBreaking if there are more than a node should hold at once.
+    """
     batches: list[pa.RecordBatch] = []
     count = 0
     iterator = iter(rows)
@@ -256,7 +276,7 @@ def _batch(columns: tuple[OutputColumn, ...], rows: list[Sequence[Any]]) -> pa.R
 def table_function_input(
     relation: TableFunction, context: StatementContext, *, rows_max: int | None = None
 ) -> EngineInput:
-    """The rows of a function in FROM; rows after the first ``rows_max`` may be left out."""
+    """Evaluate a function in FROM and return its rows as an input. Rows after the first ``rows_max`` may be omitted."""
     values = [value_of(argument, NO_COLUMNS, context) for argument in relation.arguments]
     if relation.function == "generate_series" and not relation.with_ordinality and None not in values:
         series = _long_series(relation.columns, values)
@@ -272,13 +292,15 @@ def _rows(relation: TableFunction, values: list[Any], context: StatementContext)
     types = tuple(argument.type for argument in relation.arguments)
     if is_table_function(relation.function):
         return table_function_of(relation.function).rows(values, types)
-    # Any scalar function may stand in FROM: one row of one column.
+    # Any scalar function may be used in FROM, and yields one row with one column.
     call = Call(relation.function, relation.arguments, relation.columns[0].type)
     return iter([(value_of(call, NO_COLUMNS, context),)])
 
 
 def _long_series(columns: tuple[OutputColumn, ...], values: list[Any]) -> Series | None:
-    """A series of integers too long to be made at once; None for all others."""
+    """Return the ``generate_series`` arguments as a Series if they describe too many integers to materialize, or else
+    None.
+    """
     if not isinstance(values[0], int) or columns[0].type.kind not in ("integer", "bigint"):
         return None
     first, last = values[0], values[1]

@@ -1,8 +1,8 @@
-"""Kernels: Python functions over Arrow arrays, registered with the engine for the life of one fragment.
+"""Builds kernels: Python functions over Arrow arrays that are registered as DataFusion UDFs for one fragment.
 
-In: a row function (SQL values) or an Arrow function. Out: a DataFusion UDF with a name of its own. What a kernel raises
-is noted in the fragment's :class:`Notes`, because the engine keeps the text of an exception only. A kernel also looks
-whether the job is still wanted, which is one of the ways a running fragment is stopped.
+A kernel wraps a row function over SQL values, or an Arrow function. An error that it raises is recorded in the
+fragment's :class:`FragmentStatus`, because the engine keeps only an exception's text. Kernels also check whether the
+job was cancelled, which is one of the mechanisms that stop a running fragment.
 """
 
 from __future__ import annotations
@@ -35,16 +35,16 @@ _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 
 
 class Notes:
-    """What a fragment's kernels and its owner tell each other: the first error, and whether to stop."""
+    """The state shared between a running fragment's kernels and its owner: the first error, and whether to stop."""
 
     __slots__ = ("_stop", "batch_rows", "error", "rows_in_python")
 
     def __init__(self) -> None:
         self.error: CrateError | None = None
         self._stop = threading.Event()
-        #: The rows of a batch in the current attempt at the fragment.
+        #: The number of rows per batch in the current attempt to run the fragment.
         self.batch_rows = 0
-        #: By function how many rows were computed one by one.
+        #: The number of rows evaluated one by one in Python, by function name.
         self.rows_in_python: Counter[str] = Counter()
 
     @property
@@ -55,7 +55,10 @@ class Notes:
         self._stop.set()
 
     def guarded(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """A call that the engine makes: only while the fragment is wanted, and its error is noted."""
+        """Call a function on behalf of the engine, recording the first CrateError it raises.
+
+        Raise Stopped if the fragment was stopped.
+        """
         if self.is_stopped:
             raise Stopped
         try:
@@ -66,17 +69,17 @@ class Notes:
             raise
 
     def wait(self, seconds: float) -> None:
-        """Wait on a worker thread, not longer than the fragment is wanted. Raises Stopped."""
+        """Sleep on a worker thread. Raise Stopped as soon as the fragment is stopped."""
         if self._stop.wait(seconds):
             raise Stopped
 
 
 class Stopped(Exception):
-    """Raised inside the engine to end a fragment nobody wants any more."""
+    """Raised inside the engine to end a fragment that was cancelled."""
 
 
 def weighed(values: Iterable[Any], data_type: DataType) -> list[Any]:
-    """The values of a batch, as long as they take less than their limit. Raises BatchTooLarge."""
+    """Collect a batch's values into a list. Raise BatchTooLarge as soon as their total size exceeds the limit."""
     if data_type.kind != "array" and not is_text(data_type):
         return list(values)
     found: list[Any] = []
@@ -90,7 +93,11 @@ def weighed(values: Iterable[Any], data_type: DataType) -> list[Any]:
 
 
 def encoded(values: list[Any], data_type: DataType, *, at_rest: bool = False) -> Any:
-    """SQL values as an Arrow array of the type, in flight or at rest; numerics are rounded to the digits it holds."""
+    """Convert SQL values to an Arrow array of the type, in execution representation or, if requested, in storage
+    representation.
+
+    Numerics are rounded to the type's scale.
+    """
     held = [_held(value, data_type) for value in values] if _has_numeric(data_type) else values
     try:
         return to_arrow(held, data_type, at_rest=at_rest)
@@ -105,6 +112,7 @@ def _has_numeric(data_type: DataType) -> bool:
 
 
 def _held(value: Any, data_type: DataType) -> Any:
+    """Round a numeric, or each numeric in an array, to the scale of the type."""
     if value is None:
         return None
     if data_type.kind == "array":
@@ -130,8 +138,9 @@ def row_kernel(
     *,
     takes_null: bool,
 ) -> Callable[..., Any]:
-    """A row function as a function over arrays. It looks before each row whether the fragment is still wanted, and after
-    it whether the results are still few enough for the memory.
+    """Turn a row function into a kernel over Arrow arrays.
+
+    The kernel checks for cancellation before each row, and checks the total size of the results after it.
     """
 
     def wanted(rows: Iterable[Any]) -> Iterator[Any]:
@@ -155,10 +164,13 @@ def row_kernel(
 
 
 def once_for_equal_rows(kernel: Callable[..., Any]) -> Callable[..., Any]:
-    """A slow kernel computed for each different value only, where one argument varies. Values of machine data repeat."""
+    """Wrap a slow kernel so that it is evaluated once per distinct value when only one argument varies.
+
+    Machine data repeats its values.
+    """
 
     def shortened(*arrays: Any) -> Any:
-        # Floats are equal and not the same: 0.0 and -0.0.
+        # Floats are excluded because 0.0 and -0.0 are equal but not identical.
         if len(arrays[0]) < _REPEATING_ROWS_MIN or any(
             pa.types.is_nested(a.type) or pa.types.is_floating(a.type) or a.type == pa.null() for a in arrays
         ):
@@ -176,7 +188,11 @@ def once_for_equal_rows(kernel: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def user_kernel(function: UserFunction, notes: Notes) -> Callable[..., Any]:
-    """Its process is killed when the fragment is stopped. Without parameters it is given a column that counts the rows."""
+    """Return a kernel that calls a user-defined function in its sandbox process, which is killed if the fragment is
+    stopped.
+
+    For a function without parameters, the kernel receives a dummy column that gives the row count.
+    """
     from cratepy.functions.sandbox.calls import call_function
 
     return lambda *arrays: call_function(
@@ -185,7 +201,9 @@ def user_kernel(function: UserFunction, notes: Notes) -> Callable[..., Any]:
 
 
 def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any], result: DataType) -> Callable[..., Any]:
-    """The fast kernel, and the slow one for the batches and rows that it leaves."""
+    """Return a kernel that tries ``fast`` first, and uses ``slow`` for the batches and rows that ``fast`` does not
+    handle.
+    """
     wanted = arrow_type(result)
 
     def kernel(*arrays: Any) -> Any:
@@ -213,11 +231,11 @@ def as_udf(
     is_volatile: bool = False,
     checks_sizes: bool = False,
 ) -> ScalarUDF:
-    """The kernel as a function of the engine; ``arguments`` and ``result`` are Arrow types.
+    """Wrap a kernel as a DataFusion UDF. ``arguments`` and ``result`` are Arrow types.
 
-    Every kernel gets the check of batch sizes here, except one that is such a check itself (``checks_sizes``).
+    The batch size check is added to every kernel, unless the kernel is such a check itself (``checks_sizes``).
     """
-    from datafusion import udf  # as late as the engine's session
+    from datafusion import udf  # imported lazily, like the engine's session
 
     if not checks_sizes:
         kernel = with_batch_check(kernel, arguments, result)

@@ -1,4 +1,4 @@
-"""How a fragment is laid out for the engine: in how many partitions it runs, and how long its batches are."""
+"""Chooses a fragment's parallelism and batch length."""
 
 from __future__ import annotations
 
@@ -14,20 +14,22 @@ from cratepy.execution.engine.trees import nodes
 from cratepy.functions.growth import has_variable_size
 from cratepy.model.relations import Aggregation, Apply, Join, ProjectSet, Relation, SetOperation, WindowCalculation
 
-#: Inputs with fewer rows than this run in one partition: starting threads costs more.
+#: Inputs with fewer rows run in one partition, because starting threads would cost more than it saves.
 ONE_PARTITION_ROWS_MAX: Final = 16_384
 BATCH_ROWS: Final = 8_192
-#: Fewer batches wake threads less often, and each of a streamed input takes the interpreter's lock.
+#: Longer batches wake threads less often, and each batch of a streamed input takes the GIL.
 LONG_BATCH_ROWS: Final = 32_768
 NARROW_BATCH_ROWS: Final = {Way.NARROW: 128, Way.NARROWEST: NARROWEST_BATCH_ROWS}
-#: Partitions for each thread of a fragment with a join. The task that has built a hash table wakes those that wait for it, and the last of
-#: them waits for the same thread (tokio's LIFO slot, which no other may steal from). With one each, a thread would idle.
+#: Partitions per thread for a fragment with a join. The task that built a hash table wakes the tasks waiting for it,
+#: and the last of them is queued on the same thread (tokio's LIFO slot, which other threads cannot steal from). With
+#: one partition per thread, one thread would idle.
 _JOIN_PARTITIONS: Final = 2
-#: More groups than this are spread over more hash tables than there are threads: small ones stay in the processor's cache.
+#: More groups than this are spread over more hash tables than there are threads, because small tables stay in the CPU
+#: cache.
 _CACHED_GROUPS_MAX: Final = 131_072
 _GROUP_PARTITIONS: Final = 8
 _SMALL_GROUP_ROWS: Final = 4
-#: What spills holds many batches at once, so with a small pool they have to be short.
+#: Spilling operators hold many batches at once, so batches must be short if the pool is small.
 _POOL_BYTES_A_ROW: Final = 16 * limits.KIB
 _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 
@@ -42,7 +44,10 @@ def session_kind(
     memory_bytes: int,
     has_own_pool: bool,
 ) -> SessionKind:
-    """``batch_rows_max``: how many rows its kernels and joins may be given at once."""
+    """Choose the session configuration for a fragment: partitions, batch length, and join and grouping options.
+
+    ``batch_rows_max`` is the most rows that its kernels and joins may receive at once.
+    """
     operators, is_parallel = list(nodes(relation)), way is Way.PARALLEL
     has_room = memory_bytes >= limits.ENGINE_MEMORY_BYTES
     batch_rows = min(
@@ -52,7 +57,8 @@ def session_kind(
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[Way.NARROW], memory_bytes // _POOL_BYTES_A_ROW))
     scanners = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_parallel else 1
     sides = [node.likely_rows for node in operators if isinstance(node, Join)]
-    # If memory was exhausted the planner may have been wrong, and the engine sees how many rows there are.
+    # After running out of memory, the planner's estimates are suspect. Let the engine choose from the actual row
+    # counts.
     is_chosen = bool(sides) and is_parallel and all(sides)
     largest = max((one.row_count for one in inputs), default=0)
     groups = min(largest, max((node.likely_rows for node in operators if isinstance(node, Aggregation)), default=0))
@@ -73,14 +79,14 @@ def session_kind(
 
 
 def repeated_row_bytes(relation: Relation, inputs: Sequence[EngineInput]) -> int:
-    """Estimate the bytes of the widest rows of the inputs together, if an operator may repeat a row; else 0."""
+    """Estimate the combined size of the inputs' widest rows if an operator may repeat a row. Otherwise return 0."""
     if not any(isinstance(node, Join | ProjectSet | WindowCalculation) for node in nodes(relation)):
         return 0
     return sum(_row_bytes(given) for given in inputs if isinstance(given, FragmentInput))
 
 
 def _row_bytes(given: FragmentInput) -> int:
-    """The widest row of a small input, and an average row of a large one."""
+    """Estimate a row's size in bytes: the widest row of a small input, or an average row of a large one."""
     if not any(has_variable_size(column.type) for column in given.columns):
         return 0
     rows = given.row_count
@@ -93,7 +99,7 @@ def _row_bytes(given: FragmentInput) -> int:
 
 
 def has_join(relation: Relation) -> bool:
-    """Whether the engine will join: it does for INTERSECT and EXCEPT, too."""
+    """Return True if the engine will run a join for the relation, which it also does for INTERSECT and EXCEPT."""
     return any(
         isinstance(node, Join | Apply) or (isinstance(node, SetOperation) and node.kind in ("intersect", "except"))
         for node in nodes(relation)
@@ -101,9 +107,14 @@ def has_join(relation: Relation) -> bool:
 
 
 def _makes_rows(operator: Relation) -> bool:
-    """Whether much work may follow from an input that is too small to be spread."""
+    """Return True if the operator can multiply rows, so that an input too small to parallelize may still cause much
+    work.
+    """
     return isinstance(operator, ProjectSet) or (isinstance(operator, Join) and not operator.follows_key)
 
 
 def _is_batches(given: EngineInput) -> bool:
+    """Return True if we feed the input to the engine as batches, as opposed to a series or Parquet files that it reads
+    itself.
+    """
     return isinstance(given, FragmentInput) and not isinstance(given.files, ParquetFiles)

@@ -1,8 +1,8 @@
-"""The asyncio loop thread in which the engine's streams are read.
+"""Provides the asyncio loop thread on which the engine's streams are read.
 
-The engine's Python binding is an asyncio one: only a cancelled asyncio task stops a stream. The node itself runs trio, so
-one thread with a loop stands beside it; coroutines go in, callbacks come out. One per process is enough: the work is done
-by the engine's own threads, the loop only moves batches.
+DataFusion's Python binding uses asyncio, and only cancelling an asyncio task stops a stream. The node runs trio, so a
+separate thread runs an asyncio loop, accepts coroutines and reports back through callbacks. One thread per process is
+enough: the engine's own threads do the work, and the loop only moves batches.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ class LoopThread:
         self._loop.close()
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], None]:
-        """Run the coroutine; the result cancels it, from any thread, at any time."""
+        """Start the coroutine on the loop.
+
+        Return a function that cancels it and may be called from any thread at any time.
+        """
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
         def cancel() -> None:
@@ -40,7 +43,10 @@ class LoopThread:
         return cancel
 
     async def run(self, coroutine: Coroutine[Any, Any, _Result]) -> _Result:
-        """For a trio task: what the coroutine gives or raises. It is cancelled with the task."""
+        """Run the coroutine on the loop from a trio task, and return its result or raise its error.
+
+        Cancelling the task cancels it.
+        """
         token, is_done = trio.lowlevel.current_trio_token(), trio.Event()
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         future.add_done_callback(lambda _: token.run_sync_soon(is_done.set))
@@ -51,7 +57,7 @@ class LoopThread:
         return future.result()
 
     def call(self, function: Callable[[], None]) -> None:
-        """Call the function in the loop's thread."""
+        """Schedule the function to be called on the loop's thread."""
         self._loop.call_soon_threadsafe(function)
 
     def close(self) -> None:

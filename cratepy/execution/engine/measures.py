@@ -1,4 +1,8 @@
-"""Rows and time of the engine's operators, for EXPLAIN ANALYZE. Whoever sets :data:`FRAMES` is given what the engine runs in that task."""
+"""Formats the row counts and times of the engine's operators for EXPLAIN ANALYZE.
+
+A task that sets :data:`PROFILED_DATA_FRAMES` to a list receives the DataFusion DataFrames that the engine runs for that
+task.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, Final
 
-#: Each frame with the rows that its functions computed in Python.
+#: Each DataFrame that ran, with the number of rows that its functions evaluated in Python.
 FRAMES: Final[ContextVar[list[tuple[Any, Counter[str]]] | None]] = ContextVar("frames", default=None)
 #: Operators that only pass rows between the engine's threads.
 _PLUMBING: Final = frozenset({"CoalescePartitions", "CoalesceBatches", "Repartition", "Cooperative", "Projection"})
@@ -17,13 +21,18 @@ _DETAILS: Final = re.compile(r"join_type=(\w+)|(TopK)|AggregateExec: mode=(Parti
 
 
 def frame_lines(frame: Any, rows_in_python: Counter[str]) -> Iterator[str]:
+    """Yield the EXPLAIN ANALYZE lines for a DataFrame that has run."""
     yield from _operator_lines(frame.execution_plan(), 1)
     if counts := [f"{name.removeprefix('op_')} ({rows} rows)" for name, rows in sorted(rows_in_python.items())]:
         yield f"  In Python, row by row: {', '.join(counts)}"
 
 
 def _operator_lines(plan: Any, depth: int, carried_ns: int = 0) -> Iterator[str]:
-    """Indented. Times are the operator's own, summed over threads; plumbing and projections count to the operator below."""
+    """Yield an indented line of metrics for each operator in a physical plan.
+
+    Times are the operator's own, summed over threads. The time of plumbing operators and projections is added to the
+    operator below.
+    """
     text, metrics = plan.display(), plan.metrics()
     name = re.split(r"Exec|\W", text, maxsplit=1)[0]
     spent_ns = carried_ns + ((metrics and metrics.elapsed_compute) or 0)

@@ -1,8 +1,8 @@
-"""Lists every optimizer rule of DataFusion, and says whether we use it, switch it off or have to live with it.
+"""Lists every optimizer rule of DataFusion, and says whether we use it, switch it off or have to accept it.
 
-Our planner has already moved filters, limits and sorts, ordered the joins and removed subqueries, so a rule of the engine
-stays on only for a stated reason. A test compares these lists with the installed version. The reasons for this design are
-in docs/decisions/0033-engine-rules.md.
+Our planner has already pushed down filters, limits and sorts, ordered the joins and removed subqueries, so a DataFusion
+rule stays on only for a stated reason. A test compares these lists with the installed version. The reasons for this
+design are in docs/decisions/0033-engine-rules.md.
 """
 
 from __future__ import annotations

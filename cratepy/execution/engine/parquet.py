@@ -1,7 +1,8 @@
-"""Parquet files of this machine as an input that the engine decodes itself, on its own threads.
+"""Registers local Parquet files as an input that the engine decodes on its own threads.
 
-The engine also leaves out row groups and pages by their statistics. Two kinds of column are hidden from that: floats, whose statistics
-say nothing of NaN, and times finer than milliseconds, for which the scan's own ranges stand in.
+The engine also skips row groups and pages by their statistics. Two kinds of column are hidden from that pruning:
+floats, whose statistics ignore NaN, and timestamps finer than milliseconds, for which the scan's own ranges are used
+instead.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ _TICKS_A_MILLISECOND: Final = {pa.timestamp("us"): 1_000, pa.timestamp("ns"): 1_
 
 
 def decoded_type(stored: pa.DataType) -> pa.DataType | None:
-    """What the engine is asked to make of a column of this type; None if its values have to be converted by us."""
+    """Return the type that the engine should decode a Parquet column as, or None if we have to convert its values
+    ourselves.
+    """
     plain = stored.value_type if pa.types.is_dictionary(stored) else stored
     if pa.types.is_timestamp(plain):
         plain = pa.timestamp(plain.unit)
@@ -35,7 +38,7 @@ def decoded_type(stored: pa.DataType) -> pa.DataType | None:
 
 
 def register_parquet(session: Any, name: str, columns: tuple[OutputColumn, ...], files: ParquetFiles) -> None:
-    """The view ``name`` with the columns ``c<id>``."""
+    """Create the view ``name`` over the Parquet files, with the columns ``c<id>``."""
     declared = ", ".join(f"{_quoted(field.name)} {_sql_type(field.type)}" for field in files.schema)
     # In a URI no character is a wildcard or a quote.
     places = ", ".join(f"'{Path(path).as_uri()}'" for path in files.paths)
@@ -50,6 +53,9 @@ def _sql_type(kind: pa.DataType) -> str:
 
 
 def _shown(field: pa.Field) -> str:
+    """Render a Parquet column for the view, casting timestamps to milliseconds and hiding them and
+    floats from pruning.
+    """
     column = _quoted(field.name)
     if field.type in _TICKS_A_MILLISECOND:
         return opaque(f"CAST({column} AS TIMESTAMP(3))")
@@ -57,7 +63,10 @@ def _shown(field: pa.Field) -> str:
 
 
 def _time_bounds(files: ParquetFiles) -> Iterator[str]:
-    """A millisecond wider than the ranges, so that it does not matter which way a time is rounded."""
+    """Yield SQL conditions that apply the scan's ranges to sub-millisecond timestamp columns.
+
+    They are one millisecond wider than the ranges, so that the direction of rounding does not matter.
+    """
     for wanted in files.ranges:
         kind = files.schema.field(wanted.source).type
         for symbol, bound, margin in ((">", wanted.minimum, -1), ("<", wanted.maximum, 1)):

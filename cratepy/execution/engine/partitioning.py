@@ -1,8 +1,8 @@
-"""Rows to partitions by the hash of key columns: equal keys meet, on every node and in every process.
+"""Hash-partitions rows by key columns, so that equal keys go to the same partition on every node and in every process.
 
-In: a batch, the positions of its key columns, the number of partitions. Out: the batch's rows per partition. Nodes must agree on the hash,
-so it is not that of the engine's tables: it is our own (xxHash64 of the value's bytes and a mixing of columns), or Spark's. Keys compared with each other
-have one type (the planner casts). NULLs are equal to each other, as are 0.0 and -0.0, and all NaNs.
+Nodes must agree on the hash, so the one from the engine's hash tables is not used. It is either our own (xxHash64 of
+each value's bytes, mixed across columns) or Spark's. Keys that are compared with each other have the same type, because
+the planner casts them. NULLs hash equally, as do 0.0 and -0.0, and all NaNs.
 """
 
 from __future__ import annotations
@@ -24,27 +24,30 @@ _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
 _SAMPLE_ROWS: Final = 1_024
 
 
-#: Gives the partitions of a batch that have rows.
+#: Splits a batch into its non-empty partitions, as (partition number, batch).
 Split = Callable[[pa.RecordBatch], list[tuple[int, pa.RecordBatch]]]
 
 
 @dataclass(frozen=True, slots=True)
 class Partitioning:
-    #: Ids of output columns.
+    """How to hash-partition a fragment's output into ``count`` partitions."""
+
+    #: The ids of the output columns to hash.
     keys: tuple[int, ...]
     count: int
-    #: The engine's threads compute Spark's ``xxhash64`` as a last column: ours costs a Python call for each text. With one partition the column stays.
+    #: True if the engine's threads compute Spark's ``xxhash64`` as a last column, because our hash costs a Python call
+    #: per string. With one partition that column stays in the output.
     by_engine: bool = False
 
     def splitter(self, ids: Sequence[int]) -> Split:
-        """For batches of these columns."""
+        """Return a function that partitions batches whose columns have these ids."""
         if self.by_engine and self.count > 1:
             return partial(_by_last_column, count=self.count)
         return partial(partitioned, keys=tuple(map(ids.index, self.keys)), count=self.count)
 
 
 def hashes(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, Any]:
-    """A 64-bit hash for each row; ``keys`` are positions of columns."""
+    """Return a 64-bit hash of each row's key columns. ``keys`` are column indexes."""
     total = np.zeros(batch.num_rows, dtype=np.uint64)
     for key in keys:
         total = mixed((total * _MULTIPLIER) ^ _column_hashes(batch.column(key)))
@@ -85,7 +88,7 @@ def _floating(array: Any) -> np.ndarray[Any, Any]:
 
 
 def _objects(array: Any) -> np.ndarray[Any, Any]:
-    """Text by its bytes; anything else by the text of its value."""
+    """Hash strings by their bytes, and other variable-size values by their text form."""
     digest = xxhash.xxh64_intdigest
     if pa.types.is_string(array.type) or pa.types.is_string_view(array.type):
         return _texts(array)
@@ -97,25 +100,29 @@ def _objects(array: Any) -> np.ndarray[Any, Any]:
 
 
 def _decimal_bytes(value: Any) -> bytes:
-    """One text for equal numbers of different scale."""
+    """Encode a decimal so that equal numbers of different scale give the same bytes."""
     return b"" if value is None else format(value.normalize() + 0, "f").encode()
 
 
 def partitioned(batch: pa.RecordBatch, keys: tuple[int, ...], count: int) -> list[tuple[int, pa.RecordBatch]]:
-    """The non-empty partitions of a batch, rows in their order."""
+    """Split a batch by the hash of its keys, and return the non-empty partitions. Row order is preserved."""
     if count == 1 or batch.num_rows == 0:
         return [(0, batch)] if batch.num_rows else []
     return _by_hashes(batch, hashes(batch, keys), count)
 
 
 def _by_last_column(batch: pa.RecordBatch, count: int) -> list[tuple[int, pa.RecordBatch]]:
-    """By its high half: what one node got of an exchange may be dealt out to files by the low one."""
+    """Split a batch by the hash in its last column, which is dropped.
+
+    Only the high 32 bits are used, because the receiving node may partition its rows into spill files by the low bits.
+    """
     last = batch.num_columns - 1
     return _by_hashes(batch.remove_column(last), batch.column(last).to_numpy().view(np.uint64) >> np.uint64(32), count)
 
 
 def _by_hashes(batch: pa.RecordBatch, of_rows: np.ndarray, count: int) -> list[tuple[int, pa.RecordBatch]]:
-    # Narrow numbers are sorted by radix.
+    """Split a batch into its non-empty partitions, given the hash of each row."""
+    # NumPy uses radix sort for narrow integers.
     targets = (of_rows % np.uint64(count)).astype(np.min_scalar_type(count))
     order = np.argsort(targets, kind="stable")
     bounds: Any = np.searchsorted(targets[order], np.arange(count + 1))
@@ -130,12 +137,15 @@ def _by_hashes(batch: pa.RecordBatch, of_rows: np.ndarray, count: int) -> list[t
 
 
 def taken(batch: pa.RecordBatch, rows: np.ndarray[Any, Any]) -> pa.RecordBatch:
-    """The rows of a batch by number."""
+    """Return the batch's rows at these indexes."""
     return pa.RecordBatch.from_arrays([take(column, rows) for column in batch.columns], schema=batch.schema)
 
 
 def take(array: Any, rows: np.ndarray[Any, Any]) -> Any:
-    """Arrow's take, also for string views and lists of them."""
+    """Return the array's elements at these indexes.
+
+    Unlike Arrow's take, this supports string views and lists of them.
+    """
     if pa.types.is_list(array.type) and pa.types.is_string_view(array.type.value_type):
         plain = array.cast(pa.list_(pa.string())).take(pa.array(rows))
         return plain.cast(array.type)
@@ -143,7 +153,9 @@ def take(array: Any, rows: np.ndarray[Any, Any]) -> Any:
 
 
 def _texts(array: Any) -> np.ndarray[Any, Any]:
-    """Where keys repeat each is hashed once: a Python call for a row costs three times as much as finding its like."""
+    """Hash each string. Repeated strings are hashed once, because a Python call per row costs three times as much as
+    deduplicating.
+    """
     texts = array.cast(pa.binary()).fill_null(b"")
     sample = texts[:_SAMPLE_ROWS]
     encoded = texts.dictionary_encode() if 2 * len(sample.unique()) <= len(sample) else None

@@ -1,8 +1,9 @@
-"""Pushing outer values down into a subquery, so that it is computed for all of them at once.
+"""Pushes a dependent join down into a correlated subquery, so that the subquery is computed for all outer values at
+once.
 
-In: a subquery with outer columns, the left side they come from. Out: the subquery without them, with a column for each outer
-value instead. The half of ``decorrelate`` that does not depend on what the subquery is for. Source: Neumann and Kemper,
-"Unnesting Arbitrary Queries", BTW 2015, section 3.
+The rewritten subquery has no outer columns, and has an output column for each outer value instead. This is the part of
+``decorrelate`` that does not depend on the kind of subquery. Source: Neumann and Kemper, "Unnesting Arbitrary Queries",
+BTW 2015, section 3.
 """
 
 from __future__ import annotations
@@ -67,14 +68,17 @@ _NONE: Final[frozenset[str]] = frozenset()
 
 @dataclass(frozen=True, slots=True)
 class Pushed:
-    """A relation that no longer needs the outer row; ``known``: outer column id → its column here."""
+    """A relation that no longer refers to the outer row.
+
+    ``outer_values`` maps each outer column id to the column that now carries its value.
+    """
 
     relation: Relation
     known: dict[int, Column]
 
 
 class Pushing:
-    """Pushes the outer values ``wanted`` of ``left`` down into a subquery."""
+    """Pushes the distinct values of the ``wanted`` columns of ``left`` down into a subquery."""
 
     def __init__(
         self,
@@ -88,11 +92,13 @@ class Pushing:
         self._wanted = wanted
         self._outer = frozenset(column.id for column in wanted)
         self._ids = ids
-        #: Recursive queries around the relation whose rounds carry the outer values.
+        #: The enclosing recursive queries whose iterations carry the outer values.
         self._recursions = recursions
 
     def pushed(self, relation: Relation) -> Pushed:
-        """The relation with a column for each outer value, rows as if it ran once for each of them."""
+        """Rewrite the relation to produce the rows it would produce for each outer value, with additional columns that
+        carry those values.
+        """
         if not self._is_correlated(relation):
             domain = self._domain()
             return Pushed(Join("cross", relation, domain.relation, None), domain.known)
@@ -140,7 +146,7 @@ class Pushing:
         )
 
     def _domain(self) -> Pushed:
-        """The distinct outer values under fresh ids."""
+        """Return the relation of the distinct outer values, with fresh column ids."""
         items = {c.id: Item(next(self._ids), c.name, column_of(c)) for c in self._wanted}
         known = {outer: Column(item.id, item.name, item.expression.type) for outer, item in items.items()}
         return Pushed(Aggregation(self._left, tuple(items.values()), ()), known)
@@ -154,7 +160,10 @@ class Pushing:
         return Pushed(Filter(child.relation, outer_bound(relation.predicate, child.known)), child.known)
 
     def _equal_columns(self, relation: Filter) -> dict[int, Column] | None:
-        """Columns the filter makes equal to every outer value; then the outer values themselves are not needed."""
+        """Return the column that the filter equates with each outer column, or None if one has no such column.
+
+        If all have one, the relation of the outer values is not needed.
+        """
         known: dict[int, Column] = {}
         for conjunct in conjuncts(relation.predicate):
             if not isinstance(conjunct, Call) or conjunct.function != "op_=":
@@ -167,7 +176,7 @@ class Pushing:
         return {outer: known[outer] for outer in self._outer} if self._outer <= known.keys() else None
 
     def _projected(self, child: Pushed, items: tuple[Item, ...]) -> Pushed:
-        """The items and the outer values."""
+        """Project the items, followed by the columns that carry the outer values."""
         given = {item.id for item in items}
         passed: list[Item] = []
         known: dict[int, Column] = {}
@@ -179,6 +188,7 @@ class Pushing:
         return Pushed(Project(child.relation, items + tuple(passed)), known)
 
     def _widened(self, relation: ProjectSet | WindowCalculation) -> Pushed:
+        """Push the outer values through set-returning calls or windows. A window is also partitioned by them."""
         child = self.pushed(relation.child)
         items = []
         for item in relation.items:
@@ -203,7 +213,10 @@ class Pushing:
     def _whole_aggregation(
         self, child: Relation, outer_items: dict[int, Item], known: dict[int, Column], aggregates: tuple[Item, ...]
     ) -> Pushed:
-        """Without keys there is a row even for an outer value without rows: what the aggregates of nothing are."""
+        """Rewrite an aggregation without GROUP BY.
+
+        An outer value that has no rows still gets one, with the aggregates of an empty input.
+        """
         inner = tuple(Item(next(self._ids), i.name, i.expression) for i in aggregates)
         grouped = Aggregation(child, tuple(outer_items.values()), inner)
         domain = self._domain()
@@ -237,7 +250,9 @@ class Pushing:
         return Pushed(Join(kind, left.relation, right.relation, condition), left.known)
 
     def _limit(self, relation: Limit) -> Pushed:
-        """The first rows of each outer value: numbered, then filtered."""
+        """Rewrite a LIMIT to apply separately for each outer value, by numbering the rows and filtering
+        on that number.
+        """
         child = self.pushed(relation.child)
         keys = child.relation.keys if isinstance(child.relation, Sort) else ()
         if isinstance(child.relation, Project) and isinstance(child.relation.child, Sort):
@@ -273,7 +288,10 @@ class Pushing:
         return Pushed(SetOperation(kind=relation.kind, children=tuple(parts), columns=columns), known)
 
     def _recursive_query(self, relation: RecursiveQuery) -> Pushed:
-        """All recursions at once: every row of a round carries the outer values it belongs to."""
+        """Run a recursive query for all outer values at once.
+
+        Every row of an iteration carries the outer values it belongs to.
+        """
         inner = Pushing(self._left, self._wanted, self._ids, recursions=self._recursions | {relation.name})
         base = self._with_values(self.pushed(relation.base), relation.base)
         step = self._with_values(inner.pushed(relation.step), relation.step)
@@ -282,21 +300,25 @@ class Pushing:
         return Pushed(msgspec.structs.replace(relation, base=base, step=step, columns=columns), known)
 
     def _round(self, relation: RecursiveReference) -> Pushed:
+        """Add the columns for the outer values to a reference to the recursive query's previous iteration."""
         known = self._fresh_values()
         columns = relation.columns + tuple(OutputColumn(c.id, c.name, c.type) for c in known.values())
         return Pushed(RecursiveReference(relation.name, columns), known)
 
     def _fresh_values(self) -> dict[int, Column]:
+        """Allocate a new column for each outer column."""
         return {c.id: Column(next(self._ids), c.name, c.type) for c in self._wanted}
 
     def _with_values(self, pushed: Pushed, of: Relation) -> Relation:
-        """The columns of ``of``, then the outer values in the order of ``wanted``."""
+        """Project the columns of ``original``, followed by the outer values in their declared order."""
         values = [(c.name, pushed.known[c.id]) for c in self._wanted]
         items = tuple(Item(next(self._ids), name, value) for name, value in values)
         return Project(pushed.relation, passing(output_columns(of)) + items)
 
     def _apply(self, relation: Apply) -> Pushed:
-        """A subquery in the subquery: its outer columns of ours become columns of its left side."""
+        """Push the outer values through a nested subquery, whose references to them become references to its own left
+        side.
+        """
         left = self.pushed(relation.left)
         operand = None if relation.operand is None else outer_bound(relation.operand, left.known)
         right = _renamed_outer(relation.right, left.known)
@@ -337,7 +359,7 @@ class Pushing:
 
 
 def _of_nothing(value: Column, aggregate: Expression) -> Expression:
-    """The value of an aggregate without rows, which a left join gives as NULL."""
+    """Replace the NULL that a left join yields for a missing group with the aggregate's value for empty input."""
     assert isinstance(aggregate, Aggregate)
     if aggregate.function in ("count", "hyperloglog_distinct"):
         return Call("coalesce", (value, Literal(0, BIGINT)), BIGINT)
@@ -347,6 +369,7 @@ def _of_nothing(value: Column, aggregate: Expression) -> Expression:
 
 
 def _within(number: Column, limit: Limit) -> Expression:
+    """Return the condition that a 1-based row number lies within the limit's offset and count."""
     zero: Expression = Literal(0, BIGINT)
     offset = zero if limit.offset is None else Call("coalesce", (limit.offset, zero), BIGINT)
     conditions: list[Expression] = [Call("op_>", (number, offset), BOOLEAN)]
@@ -359,7 +382,7 @@ def _within(number: Column, limit: Limit) -> Expression:
 
 
 def _renamed_outer(relation: Relation, known: dict[int, Column]) -> Relation:
-    """Outer columns of the given ids under their new ids, in a whole tree."""
+    """Replace references to the given outer columns throughout a tree with references to their new ids."""
 
     def change(expression: Expression) -> Expression:
         renamed = {outer: OuterColumn(c.id, c.name, c.type) for outer, c in known.items()}

@@ -1,9 +1,11 @@
-"""Comparisons with every element of a known array: ``= ANY``, ``< ALL``, long IN lists.
+"""Evaluates comparisons with every element of a constant array: ``= ANY``, ``< ALL`` and long IN lists.
 
-In: the operand and the array's values, known before the fragment runs (a literal, a parameter, a subquery's values). Out:
-SQL text. The engine repeats a constant argument for every row, which is rows × elements of memory for an array; so the
-array stays on this side: ``= ANY`` and ``<> ALL`` look into a set, an order compares with the one extreme that decides.
-Only arrays of plain values of the operand's type; the rest is judged row by row (:mod:`cratepy.functions.operators`).
+The array is known before the fragment runs (a literal, a parameter or a subquery's values). The engine would repeat it
+for every row, which takes rows × elements of memory, so it stays in Python. ``= ANY`` and ``<> ALL`` become set
+lookups, and an ordering comparison uses the one extreme value that decides it.
+
+This covers only arrays of simple scalars of the operand's type. Others are evaluated row by row
+(:mod:`cratepy.functions.operators`).
 """
 
 from __future__ import annotations
@@ -23,25 +25,27 @@ from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type
 from cratepy.model.types import DataType
 
-#: Constant arrays with more elements are kept out of the engine's text and plan, which cost 10 µs an element.
+#: Constant arrays with more elements are kept out of the engine's SQL and plan, which cost 10 µs per element.
 ITEMS_INLINE_MAX: Final = 256
-#: Elements a constant array may be repeated to in one batch.
+#: The most elements that repeating a constant array may produce in one batch.
 _REPEATED_ITEMS_MAX: Final = 20_000_000
 
 _TEXTS: Final = frozenset({"text", "character"})
 _PLAIN_KINDS: Final = _TEXTS | frozenset({"boolean", "real", "double precision", "date"})
-#: The extreme that decides: all the others follow from it.
+#: For each operator, the extreme element whose comparison decides the result.
 _ANY_EXTREMES: Final = {"<": max, "<=": max, ">": min, ">=": min}
 _ALL_EXTREMES: Final = {"<": min, "<=": min, ">": max, ">=": max}
 
 
 def has_plain_values(data_type: DataType) -> bool:
-    """Whether equal values of the type are equal Python values, ordered as in SQL."""
+    """Return True if the type's Python values compare, for equality and order, exactly as its SQL values do."""
     return data_type.is_integer or data_type.is_timestamp or data_type.kind in _PLAIN_KINDS
 
 
 def membership(values: Sequence[Any], data_type: DataType, *, is_all: bool) -> Callable[[Any], Any]:
-    """A kernel: operand = ANY (values), or with ``is_all`` operand <> ALL (values), in three-valued logic."""
+    """Return a kernel for ``operand = ANY (values)``, or ``operand <> ALL (values)`` if ``is_all``, in three-valued
+    logic.
+    """
     has_null = None in values
     known = _comparable(encoded(list({value for value in values if value is not None}), data_type), data_type)
     is_empty = not values
@@ -59,14 +63,16 @@ def membership(values: Sequence[Any], data_type: DataType, *, is_all: bool) -> C
 
 
 def _comparable(array: Any, data_type: DataType) -> Any:
-    """The array as one whose bytes are equal where its values are."""
+    """Normalize an array so that equal values have equal bytes."""
     if data_type.kind in _TEXTS:
         return array.cast(pa.string())
     return comparison_keys_of_array(array, data_type) if data_type.kind in FLOAT_KINDS else array
 
 
 def deciding_value(symbol: str, values: Sequence[Any], *, is_all: bool) -> Any:
-    """The value by whose comparison alone ANY is true or ALL is false; None: there is not a single one."""
+    """Return the one element whose comparison decides whether ANY is true or ALL is false, or None if no single element
+    does.
+    """
     known = [value for value in values if value is not None]
     if symbol in ("<>", "="):
         return known[0] if known and not differ(known) else None
@@ -77,13 +83,18 @@ def deciding_value(symbol: str, values: Sequence[Any], *, is_all: bool) -> Any:
 
 
 def differ(values: Sequence[Any]) -> bool:
-    """Whether two of the values are different: then every operand is unequal to one of them."""
-    # Python takes each NaN for a value of its own.
+    """Return True if there are at least two different non-NULL values, so that any operand is unequal
+    to one of them.
+    """
+    # Python treats every NaN as a distinct value.
     return len({value if value == value else "NaN" for value in values if value is not None}) > 1
 
 
 def repeated(values: list[Any], data_type: DataType) -> Callable[[Any], Any]:
-    """A kernel that gives the array once for each row of its argument. Raises CircuitBreaking if that is too much."""
+    """Return a kernel that repeats a constant array for each row of its argument.
+
+    It raises CircuitBreaking if the result is too large.
+    """
     one, size = encoded([values], data_type), value_bytes(values)
 
     def kernel(counter: Any) -> Any:

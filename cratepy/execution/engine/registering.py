@@ -1,4 +1,4 @@
-"""The inputs of a fragment as the tables ``i0``, ``i1`` … of a session."""
+"""Registers a fragment's inputs as the tables ``i0``, ``i1`` … of a DataFusion session."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ def register_inputs(
     room: int,
     series_check: str,
 ) -> bool:
-    """Scans are read here while they fit ``room`` bytes, others streamed. True if all are plain tables, which can be taken away again."""
+    """Register the inputs as tables of the session. Scans are read now while they fit in ``eager_bytes_max``; others
+    are streamed.
+
+    Return True if all inputs became in-memory tables, which can be deregistered so that the session can be reused.
+    """
     are_plain = True
     for number, one in enumerate(inputs):
         name = f"i{number}"
@@ -54,7 +58,10 @@ def register_inputs(
 
 
 def _spread(given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
-    """The batches as they are if they come in enough partitions, else dealt out; never an empty list."""
+    """Distribute an input's batches over up to ``partitions`` lists, splitting them if there are too few.
+
+    The result is never empty.
+    """
     batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
     if batch_rows is not None:
         batches = [piece for batch in batches for piece in _slices(batch, batch_rows)]
@@ -72,6 +79,7 @@ def _spread(given: FragmentInput, partitions: int, batch_rows: int | None) -> li
 
 
 def _pieces(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
+    """Split a batch into at most ``count`` slices, but not into slices shorter than BATCH_ROWS."""
     return _slices(batch, max(BATCH_ROWS, -(-batch.num_rows // count)))
 
 
@@ -80,7 +88,11 @@ def _slices(batch: pa.RecordBatch, size: int) -> list[pa.RecordBatch]:
 
 
 def _series_sql(series: Series, check: str) -> str:
-    """The engine's own series, which neither yields (hence the check) nor survives adding to the largest number."""
+    """Render a query that generates the series with the engine's ``generate_series``.
+
+    That function never yields, so ``check`` is called to allow cancellation. It also overflows when stepping past the
+    largest integer.
+    """
     column = series.columns[0]
     kind = "Int32" if column.type.kind == "integer" else "Int64"
     is_safe = max(abs(series.first), abs(series.last)) + abs(series.step) < 2**63
@@ -88,6 +100,6 @@ def _series_sql(series: Series, check: str) -> str:
     rows = f"SELECT value FROM generate_series({series.first}, {last}, {series.step}) AS s(value)"
     if not is_safe:
         rows += f" UNION ALL SELECT CAST('{series.last}' AS BIGINT)"
-    # The engine knows the order of its series, and must not: see ``render``.
+    # The engine knows the order of its series, and must not exploit it: see ``render``.
     value = opaque(f"arrow_cast(value, '{kind}')")
     return f"SELECT {value} AS c{column.id} FROM ({rows}) AS s(value) WHERE {check}(value)"

@@ -1,17 +1,17 @@
-"""A relation tree as one SQL text for the engine: nested SELECTs whose columns are called ``c<id>``.
+"""Renders a relation tree as one SQL query for the engine: nested SELECTs whose columns are named ``c<id>``.
 
-In: a tree without OuterColumns (``decorrelate`` bound them) and the names of its inputs. Out: SQL text plus what it refers
-to (:class:`~cratepy.execution.engine.expressions.Text`). A module of its own because text is the seam to DataFusion: readable in
-EXPLAIN, and the best-tested surface it has.
+The tree must have no OuterColumns (``decorrelate`` removes them), and its leaves must be numbered inputs. What the SQL
+refers to is collected in a :class:`~cratepy.execution.engine.expressions.Text`. SQL text is our interface to DataFusion
+because it is readable in EXPLAIN and is DataFusion's best-tested interface.
 
-The engine forgets the order of a subquery, so a sort is carried outwards (see :class:`_Select`) until something above it
-makes the order meaningless. The engine also draws wrong conclusions from the orders that it knows of, and those rules cannot
-be switched off. So no operator is shown the order of its input: limits, windows and merge joins hand their columns on
-through ``opaque`` (docs/decisions/0033-engine-rules.md). ::
+The engine discards the order of a subquery, so a sort is carried outwards (see :class:`_Select`) until an operator
+above it makes the order meaningless. The engine also draws wrong conclusions from the orders that it knows of, and
+those rules cannot be switched off. No operator may therefore see the order of its input: limits, windows and merge
+joins pass their columns through ``opaque`` (docs/decisions/0033-engine-rules.md). ::
 
-    Limit 3 ← Sort [#5 DESC] ← Aggregation [#4] [#5 count(*)] ← Filter ← Scan
-
-    SELECT * FROM (SELECT greatest(c4) AS c4, count(*) AS c5 FROM i0 WHERE … GROUP BY c4) AS r1 ORDER BY c5 DESC NULLS FIRST LIMIT 3
+  Limit 3 ← Sort [#5 DESC] ← Aggregation [#4] [#5 count(*)] ← Filter ← Scan
+  SELECT * FROM (SELECT greatest(c4) AS c4, count(*) AS c5 FROM i0 WHERE … GROUP BY c4) AS r1
+  ORDER BY c5 DESC NULLS FIRST LIMIT 3
 """
 
 from __future__ import annotations
@@ -90,34 +90,34 @@ _JOINS = {
     "semi": "LEFT SEMI JOIN",
     "anti": "LEFT ANTI JOIN",
 }
-#: With the sides exchanged: the engine builds the left one.
+#: The join keywords for swapped sides. The engine builds its hash table from the left side.
 _MIRRORED_JOINS = _JOINS | {
     "left": "RIGHT JOIN",
     "right": "LEFT JOIN",
     "semi": "RIGHT SEMI JOIN",
     "anti": "RIGHT ANTI JOIN",
 }
-#: More rows than there are.
+#: A LIMIT that is never reached.
 _ALL_ROWS: Final = 2**63 - 1
 _SET_WORDS = {"union_all": "UNION ALL", "union": "UNION", "intersect": "INTERSECT", "except": "EXCEPT"}
 
 
 @dataclass(slots=True, kw_only=True)
 class _Select:
-    """One SELECT being built from the inside out; ``items`` None means all columns of the source."""
+    """One SELECT block, built from the inside out. If ``items`` is None, it outputs all columns of the source."""
 
     source: str
     columns: tuple[OutputColumn, ...]
     conditions: list[Expression] = field(default_factory=list)
-    #: Conditions that are text already: the checks by which a join can be stopped.
+    #: Conditions that are already SQL, such as a join's cancellation checks.
     checks: list[str] = field(default_factory=list)
     items: tuple[Item, ...] | None = None
     order: tuple[SortKey, ...] = ()
     count: int | None = None
     offset: int = 0
-    #: The SELECT that the source is, if it is one that gives the columns as they are.
+    #: The SQL of the source, if that is a SELECT that outputs exactly these columns and can be used without wrapping.
     whole: str = ""
-    #: Whether the engine can see a limit or an order in the source, which has to be hidden from the next operator.
+    #: True if the engine can see a limit or an order in the source, which must be hidden from the next operator.
     exposes_order: bool = False
 
     @property
@@ -130,19 +130,21 @@ class _Select:
 
     @property
     def is_plain(self) -> bool:
+        """Return True if the block has no select list, order or limit of its own. It may have a filter."""
         return self.items is None and not self.order and not self.is_limited
 
 
 class Renderer:
-    """Renders one fragment whose leaves are numbered inputs: input 3 is the table ``i3``.
+    """Renders one fragment as SQL. Its leaves are numbered inputs: input 3 is the table ``i3``.
 
-    ``guard`` says where the checks stand by which a join can be stopped.
+    ``guard`` decides where the cancellation checks of joins go.
     """
 
     def __init__(self, text: Text, guard: JoinGuard, *, gathers_sides: bool, has_partitions: bool) -> None:
-        """``gathers_sides``: each side of a join is brought into one partition, by a limit.
+        """Create a renderer for one fragment.
 
-        ``has_partitions``: the fragment runs in more than one partition.
+        ``gathers_sides`` brings each side of a join into one partition, by means of a limit. ``has_partitions`` says
+        that the fragment runs in more than one partition.
         """
         self._has_partitions = has_partitions
         self._gathers_sides = gathers_sides
@@ -150,11 +152,13 @@ class Renderer:
         self._guard = guard
         self._aliases = 0
         self._column_ids: Iterator[int] = iter(())
-        #: The columns whose being constant matters to the engine's plan; computed only if there is an outer join.
+        #: The sort and grouping columns, for which the engine's plan depends on whether they are constant. Computed
+        #: only if there is an outer join.
         self._key_columns: set[int] = set()
         self._recursive: dict[str, tuple[str, tuple[OutputColumn, ...]]] = {}
 
     def sql(self, relation: Relation) -> str:
+        """Render the relation tree as one SQL query."""
         self._column_ids = _unused_ids(relation)
         if any(isinstance(node, Join) and _padded_sides(node) for node in nodes(relation)):
             self._key_columns = key_columns(relation, merges_joins=self._gathers_sides)
@@ -170,6 +174,7 @@ class Renderer:
         return f"r{self._aliases}"
 
     def _text_of(self, select: _Select, wanted: tuple[OutputColumn, ...]) -> str:
+        """Render a SELECT block as SQL. ``wanted`` are its output columns if it has no select list."""
         text = self._text
         if select.items is None:
             shown = ", ".join(f"c{column.id}" for column in wanted)
@@ -190,7 +195,7 @@ class Renderer:
         return [f"WHERE {' AND '.join([*conditions, *select.checks])}"] if select.is_filtered else []
 
     def _nested(self, select: _Select) -> str:
-        """The block as a source of another."""
+        """Render a SELECT block as a FROM item for an enclosing SELECT."""
         if select.order and select.offset and select.count is None:
             select = self._skip_by_row_number(select)
         if select.is_plain and not select.is_filtered:
@@ -198,10 +203,10 @@ class Renderer:
         return f"({self._text_of(select, select.columns)}) AS {self._alias()}"
 
     def _wrapped(self, select: _Select) -> _Select:
-        """Returns a new block that reads the given one and has its order."""
+        """Return a new SELECT block that reads the given one and keeps its order."""
         if replace(select, order=()).is_plain and not select.is_filtered:
             if all(isinstance(key.expression, Column) for key in select.order):
-                # The source has all columns already, and the sort keys keep their ids.
+                # The source already has all columns, and the sort keys keep their ids.
                 return replace(select, whole="")
         inner = self._select_sort_keys(select)
         source = self._nested(inner if inner.is_limited else replace(inner, order=()))
@@ -209,21 +214,29 @@ class Renderer:
         return _Select(source=source, columns=select.columns, order=inner.order, exposes_order=exposes_order)
 
     def _hide_order(self, select: _Select) -> _Select:
-        """Returns a block with the same rows, in which the engine sees no order and into which it moves no sort."""
+        """Return a SELECT block with the same rows, in which the engine sees no order and into which it cannot push a
+        sort.
+        """
         return self._hide(select, set()) if select.exposes_order or select.is_limited else select
 
     def _hide(self, select: _Select, keys: set[int]) -> _Select:
-        """Passes all columns through ``opaque``. Of the columns ``keys`` the engine cannot even tell that they are constant."""
+        """Pass all columns of a SELECT block through ``opaque``.
+
+        For the columns in ``keys``, also hide whether they are constant.
+        """
         select = self._wrapped(select)
         source = f"(SELECT {', '.join(_opaque_columns(select, keys)) or '1 AS none'} FROM {select.source}) AS {self._alias()}"
         return replace(select, source=source, exposes_order=False)
 
     def _unordered(self, select: _Select) -> _Select:
-        """Returns the block as the input of an operator that does not keep its order. The result has no limit of its own."""
+        """Prepare a SELECT block as the input of an operator that does not preserve order.
+
+        The result has no limit of its own.
+        """
         return replace(self._hide_order(select if select.is_limited else replace(select, order=())), order=())
 
     def _select_sort_keys(self, select: _Select) -> _Select:
-        """Adds the block's sort keys to its output columns, so that a block around it can sort by them."""
+        """Add the block's sort keys to its output columns, so that an enclosing block can sort by them."""
         shown = {column.id for column in select.columns}
         if all(isinstance(key.expression, Column) and key.expression.id in shown for key in select.order):
             return select
@@ -237,10 +250,10 @@ class Renderer:
         return replace(select, items=items + added, columns=select.columns + columns, order=order)
 
     def _skip_by_row_number(self, select: _Select) -> _Select:
-        """Replaces ORDER BY with OFFSET alone by a filter on the rows' numbers.
+        """Replace an ORDER BY with OFFSET but no LIMIT by a filter on row numbers.
 
-        The engine drops the sort of a subquery unless it has a LIMIT or an operator requires it, as a window does. A huge
-        LIMIT would keep it too, but the engine cannot spill a sort with a limit.
+        The engine drops the sort of a subquery unless it has a LIMIT or an operator requires it, as a window does. A
+        huge LIMIT would keep it too, but the engine cannot spill a sort with a limit.
         """
         rows = self._wrapped(replace(select, offset=0))
         rows = self._hide(rows, column_ids(key.expression for key in rows.order))
@@ -248,7 +261,7 @@ class Renderer:
         shown = _opaque_columns(rows)
         shown.append(f"row_number() OVER (ORDER BY {sort_keys(rows.order, self._text)}) AS {number}")
         source = f"(SELECT {', '.join(shown)} FROM {rows.source}) AS {self._alias()}"
-        # The limit keeps conditions of the blocks around it from being tested on the skipped rows.
+        # The limit keeps the conditions of enclosing blocks from being evaluated on the skipped rows.
         return _Select(source=source, columns=select.columns, checks=[f"{number} > {select.offset}"], count=_ALL_ROWS)
 
     def _table(self, name: str, columns: tuple[OutputColumn, ...]) -> _Select:
@@ -257,6 +270,7 @@ class Renderer:
     # --- operators ---
 
     def _select(self, relation: Relation) -> _Select:
+        """Build the SELECT block for an operator and everything below it."""
         match relation:
             case ExchangeInput():
                 return self._table(f"i{relation.phase}", relation.columns)
@@ -288,10 +302,11 @@ class Renderer:
                 assert_never(relation)
 
     def _sort_input(self, relation: Relation, keys: Iterable[SortKey]) -> _Select:
-        """Renders the input of a sort, without an order of its own.
+        """Build the SELECT block for the input of a sort, without an order of its own.
 
-        The engine would move the sort into joins and unions, drop it where a key is constant, and then refuse its own plan to
-        merge the partitions. One partition needs no merge, which saves small queries a millisecond of planning.
+        The engine would push the sort into joins and unions, drop it where a key is constant, and then reject its own
+        plan for merging the partitions. A single partition needs no merge, so small queries skip this workaround and
+        save a millisecond of planning.
         """
         select = self._select(relation)
         if not select.is_limited:
@@ -310,8 +325,11 @@ class Renderer:
         return select
 
     def _unmatched(self, relation: Filter) -> _Select:
-        """The filter's source. The engine would ask the rows of an anti join for what holds above it before it joins, those
-        with a match, too; a limit is what it moves no filter below.
+        """Build the SELECT block for a filter's input, blocking the pushdown of a predicate that can fail below an anti
+        join.
+
+        The engine would evaluate the predicate before joining, and so also on the rows that have a match. It never
+        pushes a filter below a limit.
         """
         select = self._select(relation.child)
         if (
@@ -344,6 +362,7 @@ class Renderer:
         return select
 
     def _count(self, expression: Expression | None, word: str) -> int | None:
+        """Evaluate a LIMIT or OFFSET, or return None if it is absent or NULL. Raise BadRequest if it is negative."""
         if expression is None:
             return None
         value = value_of(expression, NO_COLUMNS, self._text.context)
@@ -362,7 +381,8 @@ class Renderer:
         if child.items is not None:
             child = self._wrapped(child)
         if not relation.keys and any(isinstance(n, Aggregation) and not n.keys for n in nodes(relation.child)):
-            # To answer one aggregate from statistics the engine looks down, through whatever has one input, and may find the other.
+            # To answer an aggregate from statistics, the engine looks down through single-input operators and may find
+            # the inner aggregate instead. A cross join stops it.
             child = replace(child, source=f"{child.source} CROSS JOIN (SELECT 1 AS one) AS {self._alias()}")
         computed = tuple(key for key in relation.keys if not isinstance(key.expression, Column))
         if computed:
@@ -380,13 +400,14 @@ class Renderer:
             named = [f"{sql} AS c{key.id}" for sql, key in zip(shown, relation.keys, strict=True)]
             return f"SELECT {', '.join(named + values) or '1 AS none'} {rows}"
 
-        # Of unique keys that are joined and grouped again, the engine believes that they decide all other columns.
-        # Without keys there is one row, whatever the WHERE around it says: the engine would filter below if it could.
+        # When unique keys are joined and grouped again, the engine wrongly assumes that they determine all other
+        # columns. Without keys there is one row, whatever the enclosing WHERE says; the limit keeps the engine from
+        # pushing that filter down.
         source = select(map(opaque, keys)) if keys else f"{select(())} LIMIT 1"
         return replace(self._table(f"({source}) AS {self._alias()}", output_columns(relation)), whole=select(keys))
 
     def _window(self, relation: WindowCalculation) -> _Select:
-        """Renders one SELECT for each sort that the windows need."""
+        """Build the SELECT block for window functions, with one nested SELECT for each sort that they need."""
         columns = output_columns(relation)
         relation = with_key_columns(relation, self._column_ids)
         rows = self._wrapped(self._select(relation.child))
@@ -394,7 +415,7 @@ class Renderer:
         rows = self._hide(rows, column_ids(key for group in groups for key in sort_expressions(group)))
         source, shown = rows.source, _opaque_columns(rows)
         if check := input_check(relation, self._guard.rows_max(relation.child), self._text):
-            # Below the limit it would count rows that filters and joins drop.
+            # Without the limit the check would be pushed down, and count rows that filters and joins drop.
             limited = f"(SELECT * FROM {source} LIMIT {_ALL_ROWS}) AS {self._alias()}"
             source = f"(SELECT {', '.join(shown) or '1 AS none'} FROM {limited} WHERE {check}) AS {self._alias()}"
         for group in groups:
@@ -412,7 +433,7 @@ class Renderer:
         passed = [f"c{column.id}" for column in output_columns(relation.child)]
         arrays = {item.id: set_call(item.expression, self._text) for item in relation.items}
         if any(column.type.kind == "array" for column in output_columns(relation.child)):
-            # Unnest copies an array for each row that it makes. The engine drops the check of a column that is unused.
+            # Unnest copies an array into each row that it outputs. The engine drops the check of an unused column.
             made = [f"{array} AS s{number}" for number, array in arrays.items()]
             arrays = {number: f"s{number}" for number in arrays}
             checked = [check_unnested(column, relation.items, self._text) for column in output_columns(relation.child)]
@@ -445,7 +466,8 @@ class Renderer:
         shown = ", ".join(f"c{column.id}" for column in columns) or "1 AS none"
         joined_rows = f"SELECT {shown} FROM {source}"
         if self._gathers_sides and conditions and relation.kind not in ("semi", "anti"):
-            # If a column is left out right above a merge join, its condition reads the wrong ones. A filter that names them keeps them.
+            # If a column is projected away directly above a merge join, the join condition reads the wrong columns. A
+            # filter that mentions the condition's columns keeps them.
             named = set(re.findall(r"\bc\d+\b", " ".join(conditions))).intersection(
                 f"c{column.id}" for column in columns
             )
@@ -454,13 +476,16 @@ class Renderer:
                 "OR",
             )
             joined_rows = f"SELECT {shown} FROM ({joined_rows} LIMIT {_ALL_ROWS}) AS {self._alias()} WHERE {always}"
-        # The engine believes that a constant of one side is still constant after the join has put NULLs between its values.
+        # The engine assumes that a constant column of one side is still constant after an outer join has added NULLs.
         padded = {column.id for side in _padded_sides(relation) for column in output_columns(side)}
         if hidden := padded & self._key_columns:
             joined_rows = f"SELECT {_hide_constants(columns, hidden)} FROM ({joined_rows}) AS {self._alias()}"
         return _Select(source=f"({joined_rows}) AS {self._alias()}", columns=columns, exposes_order=self._gathers_sides)
 
     def _side(self, relation: Relation, check: str | None = None, *, hides_computed: bool = False) -> str:
+        """Render one side of a join or set operation as an unordered FROM item, filtered by ``check``
+        if one is given.
+        """
         select = self._unordered(self._select(relation))
         if check is not None:
             if not select.is_plain:
@@ -471,40 +496,44 @@ class Renderer:
         source = self._nested(select)
         if not (hides_computed and self._gathers_sides):
             return source
-        # A merge join with a further condition fails on NULLs in a column that had none before the join, a count say.
+        # A merge join with an additional condition fails on NULLs in a column that was not nullable before the join,
+        # such as a count.
         read = {column.id for node in nodes(relation) if isinstance(node, ExchangeInput) for column in node.columns}
         columns = output_columns(relation)
         hidden = {column.id for column in columns} - read
         return f"(SELECT {_hide_constants(columns, hidden)} FROM {source}) AS {self._alias()}" if hidden else source
 
     def _set_operation(self, relation: SetOperation) -> _Select:
-        # A merge join by keys that are constant is planned without their order, and then refused for lack of it.
+        # A merge join on constant keys is planned without their order, and then rejected for lacking it.
         is_merged = relation.kind in ("intersect", "except")
         parts = [self._renamed(child, relation.columns, hides_computed=is_merged) for child in relation.children]
         word = f" {_SET_WORDS[relation.kind]} "
-        # INTERSECT binds tighter than the others; brackets make the order ours.
+        # INTERSECT binds tighter than the other operators, so parentheses make the order explicit.
         if relation.kind == "except":
             sql = parts[0]
             for part in parts[1:]:
                 sql = f"({sql}){word}({part})"
         else:
-            # The others mean the same in any order, and the engine's parser goes 400 levels deep.
+            # The other operators are associative. Nest them in pairs, because the engine's parser allows only 400
+            # levels.
             while len(parts) > 1:
                 pairs = itertools.zip_longest(parts[::2], parts[1::2])
                 parts = [left if right is None else f"({left}){word}({right})" for left, right in pairs]
             sql = parts[0]
         if relation.kind != "union_all":
-            # Distinct rows are unique keys, too: see _aggregation.
+            # Distinct rows are unique keys too: see _render_aggregation.
             shown = ", ".join(f"{opaque(f'c{column.id}')} AS c{column.id}" for column in relation.columns)
             sql = f"SELECT {shown or '1 AS none'} FROM ({sql}) AS {self._alias()}"
         return self._table(f"({sql}) AS {self._alias()}", relation.columns)
 
     def _renamed(self, relation: Relation, columns: tuple[OutputColumn, ...], *, hides_computed: bool = False) -> str:
+        """Render a branch of a set operation as a SELECT whose columns have the ids and types of ``columns``."""
         source = self._side(relation, hides_computed=hides_computed)
         pairs = list(zip(output_columns(relation), columns, strict=True))
         for old, new in pairs:
             self._text.repetition.rename(old.id, new.id)
-        # The engine takes a union of branches that are sorted by one column and constant in the other for sorted by both.
+        # If the branches of a union are sorted by one column and constant in another, the engine wrongly assumes that
+        # the union is sorted by both.
         shown = ", ".join(f"{opaque(self._as_type(old, new))} AS c{new.id}" for old, new in pairs) or "1 AS none"
         return f"SELECT {shown} FROM {source}"
 
@@ -529,31 +558,35 @@ class Renderer:
 
 
 def _padded_sides(join: Join) -> tuple[Relation, ...]:
-    """Returns the sides whose columns an outer join fills with NULLs for rows without a match."""
+    """Return the sides whose columns an outer join pads with NULLs for unmatched rows."""
     return {"left": (join.right,), "right": (join.left,), "full": (join.left, join.right)}.get(join.kind, ())
 
 
 def _varying(column: str) -> str:
-    """Returns the same value, of which the engine knows no order and believes neither that it is constant nor never NULL.
+    """Wrap a column in no-op SQL that hides from the engine its order, whether it is constant, and whether it is
+    nullable.
 
-    The condition is true before ``random()`` is reached, so this costs less than a nanosecond for each row. It takes five
+    The condition is true before ``random()`` is reached, so this costs less than a nanosecond per row. It takes five
     times as long to plan as ``opaque``.
     """
     return f"CASE WHEN greatest({column}) IS NOT NULL OR least({column}) IS NULL OR random() < 0 THEN {column} END"
 
 
 def _hide_constants(columns: tuple[OutputColumn, ...], hidden: set[int]) -> str:
-    """Returns a select list of the columns, in which the engine cannot tell that the ``hidden`` ones are constant."""
+    """Render a select list of the columns, in which the engine cannot detect that the ``hidden`` ones are constant."""
     return ", ".join(f"{_varying(f'c{c.id}')} AS c{c.id}" if c.id in hidden else f"c{c.id}" for c in columns)
 
 
 def _opaque_columns(select: _Select, varying: Container[int] = ()) -> list[str]:
-    """Returns a select list that hands on the columns and the sort keys of a block whose keys are columns of its source."""
+    """Render a select list that passes a block's columns and sort keys through ``opaque``.
+
+    The keys must be columns of its source.
+    """
     keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
     ids = dict.fromkeys([*(column.id for column in select.columns), *keys])
     return [f"{(_varying if one in varying else opaque)(f'c{one}')} AS c{one}" for one in ids]
 
 
 def _unused_ids(relation: Relation) -> Iterator[int]:
-    """Yields column ids that the tree does not use. The tree is walked only if one is asked for."""
+    """Yield column ids that the tree does not use. The tree is walked only when the first id is requested."""
     yield from itertools.count(largest_id(relation) + 1)

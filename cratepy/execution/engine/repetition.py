@@ -1,9 +1,9 @@
-"""Keeps the engine's SQL, and what the engine rewrites it to, linear in the size of an expression.
+"""Keeps the rendered SQL, and what the engine rewrites it to, linear in the size of an expression.
 
 Some SQL needs an operand more than once: a function's template, the guard of an operand that can fail, and COALESCE,
-which the engine turns into a CASE. Nested, such copies would multiply, and a volatile operand would have several
-values. The renderer asks :class:`Repetition` before it repeats an operand. If the answer is no, it passes the operand
-to a kernel once.
+which the engine turns into a CASE. When nested, such copies would multiply, and a volatile operand would have several
+values. The renderer asks :class:`RepetitionTracker` before it repeats an operand. If that is not allowed, it passes the
+operand once to a kernel.
 """
 
 from __future__ import annotations
@@ -27,33 +27,37 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
 from cratepy.model.types import DataType
 
-#: The height at which an expression is shielded: above 2 nested CASEs, 5 casts or 20 calls (:func:`added_height`).
+#: The height above which an expression gets an optimization barrier: 2 nested CASEs, 5 casts or 20 calls
+#: (:func:`added_height`).
 UNSHIELDED_HEIGHT_MAX: Final = 20
-#: The height of a shield. Any CASE above it is shielded again, because the engine evaluates the conditions of a CASE
-#: to learn whether it can be NULL, for every batch, and so doubles the work of all that is in them.
+#: The height of a barrier. Any CASE above it gets another barrier, because for every batch the engine evaluates a
+#: CASE's conditions to learn whether it can be NULL, which doubles the work of everything in them.
 SHIELD_HEIGHT: Final = 13
-#: The height and the size of a column that the engine cannot expand.
+#: The height and size of a column that the engine cannot inline.
 _PLAIN: Final = (0, 1)
 _NESTING_WORDS: Final = re.compile(r"\((?:SELECT )?|\)|CASE | END")
 
 
 class Repetition:
-    """Tracks how often the expression that is being rendered will stand in the SQL of one fragment."""
+    """Tracks how many times the expression being rendered will be duplicated in one fragment's SQL, and how deeply it
+    is nested.
+    """
 
     def __init__(self) -> None:
         self.copies = 1
-        #: The sum of :func:`added_height` along the deepest path of what was rendered last, down to a shield.
+        #: The sum of :func:`added_height` along the deepest path of the last rendered expression, down to a barrier.
         self.height = 0
-        #: By the id of an operand: the operand, which must stay alive, and how often its parent repeats it.
+        #: By the ``id()`` of an operand: the operand, which must stay alive, and how often its parent repeats it.
         self._repeated: dict[int, tuple[Expression, int]] = {}
-        #: By column id: the height and the number of nodes of what the engine may put in the column's place.
+        #: By column id: the height and node count of the expression that the engine may inline for the column.
         self._columns: dict[int, tuple[int, int]] = {}
 
     def define(self, item: Item) -> bool:
-        """Remember the item that was just rendered. Return False if it has to be shielded.
+        """Record the size of the select item that was just rendered. Return False if it is too large to inline and
+        needs a barrier.
 
-        The engine moves a filter below a projection by replacing each column with its expression, through any number of
-        projections. For a chain of ``x + x`` the filter would double at each one.
+        The engine pushes a filter below a projection by replacing each column with its expression, through any number
+        of projections. For a chain of ``x + x`` the filter would double at each one.
         """
         parts = subexpressions(item.expression)
         sizes = [self._columns.get(part.id, _PLAIN)[1] if isinstance(part, Column) else 1 for part in parts]
@@ -62,16 +66,18 @@ class Repetition:
         return is_small
 
     def rename(self, old_id: int, new_id: int) -> None:
-        """Remember that a column of a set operation stands for a column of one of its branches."""
+        """Record that a set operation's column ``new_id`` may be replaced by the expression of a branch's column
+        ``old_id``.
+        """
         old, new = self._columns.get(old_id, _PLAIN), self._columns.get(new_id, _PLAIN)
         self._columns[new_id] = (max(old[0], new[0]), max(old[1], new[1]))
 
     def height_of(self, expression: Expression) -> int:
-        """Return the height of what a column stands for, and 0 for any other expression."""
+        """Return the height of the expression that may be inlined for a column, or 0 if this is not a column."""
         return self._columns.get(expression.id, _PLAIN)[0] if isinstance(expression, Column) else 0
 
     def allow(self, operand: Expression, times: int) -> bool:
-        """Return whether the operand may stand ``times`` times in its parent's SQL, and remember it if so."""
+        """Return True if the operand may be duplicated ``times`` times in its parent's SQL, and record that if so."""
         if times <= 1 or isinstance(operand, Column | Literal):
             return True
         copies = self.copies * times
@@ -82,7 +88,7 @@ class Repetition:
         return True
 
     def times(self, operand: Expression) -> int:
-        """Return how often the operand's parent repeats it."""
+        """Return how many times the operand's parent duplicates it."""
         return self._repeated.get(id(operand), (operand, 1))[1]
 
 
@@ -91,22 +97,24 @@ def _has_more_nodes(operand: Expression, count: int) -> bool:
 
 
 def added_height(sql: str) -> int:
-    """Return what the outermost construct of the SQL adds to the cost of finding the types of those around it."""
+    """Return how much the SQL's outermost construct adds to the engine's cost of inferring the types of enclosing
+    expressions.
+    """
     if sql.startswith(("CASE", "(CASE", "coalesce(", "arrow_cast(CASE")):
         return 8
     if sql.startswith(("CAST(", "arrow_cast(")):
         return 4
-    # Operators and columns count as nothing, so that no equality is hidden from a join.
+    # Operators and columns count as zero, so that no barrier hides an equality from a join.
     return int(sql.endswith(")") and not sql.startswith("("))
 
 
 def shielded(sql: str, data_type: DataType) -> str:
-    """Return SQL with the same value that the engine neither looks into for its type nor copies into a filter.
+    """Wrap SQL in a no-op optimization barrier that the engine neither inspects for its type nor copies into a filter.
 
-    To find the type of a CASE or a cast, and whether it can be NULL, the engine walks its operands several times, so
-    the time doubles with each level of nesting. It stops at a first branch that is NULL. ``random()`` keeps that branch
-    from being simplified away, and the expression from being copied. The physical plan keeps the type of a function
-    call, which is what ``greatest`` is for.
+    To find the type and nullability of a CASE or a cast, the engine walks its operands several times, so the time
+    doubles with each level of nesting. It stops at a first branch that is NULL. ``random()`` keeps that branch from
+    being simplified away, and the expression from being copied. ``greatest`` is there because the physical plan caches
+    the type of a function call.
     """
     return f"greatest(CASE random() WHEN -1 THEN {arrow_cast('NULL', data_type)} ELSE {sql} END)"
 
@@ -142,7 +150,7 @@ def compared_constants(body: Expression) -> list[Literal] | None:
 
 
 def body_columns(body: Expression) -> list[Column]:
-    """Return the columns that the body of a ``_bind`` names, each once."""
+    """Return the distinct columns that the body of a ``_bind`` refers to."""
     return list({part.id: part for part in subexpressions(body) if isinstance(part, Column)}.values())
 
 

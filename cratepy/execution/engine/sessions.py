@@ -1,4 +1,4 @@
-"""DataFusion's sessions: their options, their pools of memory, and those that wait for the next fragment."""
+"""Creates and pools DataFusion sessions, and sets their options and memory pools."""
 
 from __future__ import annotations
 
@@ -19,51 +19,54 @@ if TYPE_CHECKING:
 
 #: The renderer refuses deep SQL itself. The parser must never reach its own limit: it then backtracks exponentially.
 _SQL_NESTING_MAX: Final = 8 * limits.RENDERED_NESTING_MAX
-#: Sessions of a kind kept for the next fragment.
+#: How many idle sessions of each configuration are kept for later fragments.
 _IDLE_SESSIONS_MAX: Final = 8
 
 
 class Way(enum.Enum):
-    """How a fragment is run, in the order tried: the next one takes over if memory is exhausted before the first batch.
+    """How a fragment is run. Modes are tried in this order: the next takes over if memory runs out before the first
+    batch.
 
-    Partitions side by side may not spill: a repartitioning that spills from two inputs at once waits for ever
-    (apache/datafusion issue 24883). So they run without a disk, and what does not fit runs again in one partition.
+    Parallel partitions must not spill: a repartitioning that spills from two inputs at once hangs forever
+    (apache/datafusion issue 24883). They therefore run without a disk, and a fragment that does not fit runs again in
+    one partition.
     """
 
     PARALLEL = enum.auto()
     SPILLING = enum.auto()
-    #: Hash joins cannot spill, sort-merge joins can.
+    #: Uses sort-merge joins, which can spill. Hash joins cannot.
     MERGING = enum.auto()
-    #: What a function makes of the usual number of rows is too much: fewer rows at once.
+    #: Uses shorter batches, because a function's result for a batch of the normal length is too large.
     NARROW = enum.auto()
     NARROWEST = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
 class SessionKind:
-    """What differs between the engine's sessions."""
+    """The settings that differ between DataFusion sessions. Idle sessions are pooled by this key."""
 
     partitions: int
     batch_rows: int
     way: Way
     has_union: bool
-    #: The built sides of all joins are so small that one thread builds each for all.
+    #: True if the build sides of all joins are small enough for one thread to build each hash table for all threads.
     has_small_builds: bool = False
     has_chosen_sides: bool = False
-    #: So many rows look for partners that a large, nearly empty array of keys pays.
+    #: True if there are so many probe rows that a large, sparse array of keys is worthwhile.
     has_long_probes: bool = False
-    #: Of a statement with a pool of its own; else 0.
+    #: The pool size for a statement that has its own memory pool, or 0.
     memory_bytes: int = 0
-    #: Likely there are so many groups for the rows that it is hardly worth trying to group within each partition first.
+    #: True if the groups are probably so small that partial aggregation within each partition is hardly worth trying.
     has_small_groups: bool = False
-    #: Partitions that the inputs come in.
+    #: The number of partitions that the inputs are read in.
     scanners: int = 1
-    #: The engine deals out the batches of an input with fewer partitions than the fragment has.
+    #: True if the engine redistributes, round robin, the batches of an input that has fewer partitions than the
+    #: fragment.
     deals_batches: bool = True
 
 
 class Sessions:
-    """Of one node; for any thread."""
+    """One node's pool of DataFusion sessions. It may be used from any thread."""
 
     def __init__(self, *, memory_bytes: int, spill_path: Path) -> None:
         self._memory_bytes = memory_bytes
@@ -72,8 +75,11 @@ class Sessions:
         self._idle: dict[SessionKind, list[SessionContext]] = {}
 
     def take(self, kind: SessionKind) -> SessionContext:
-        """A session without tables and kernels, used before if there is one: making one takes as long as planning."""
-        # Imported at the first use: a node that is only written to and read by key never needs it.
+        """Return a session without tables or kernels, reusing an idle one if possible.
+
+        Creating one takes as long as planning.
+        """
+        # Imported on first use: a node that only serves writes and key lookups never needs DataFusion.
         from datafusion import SessionConfig, SessionContext
 
         with contextlib.suppress(KeyError, IndexError):
@@ -85,18 +91,21 @@ class Sessions:
         for rule in LOGICAL_RULES_REMOVED:
             session.remove_optimizer_rule(rule)
         if kind.way is Way.MERGING:
-            # Else the sort of one side merges its runs with all of the pool, and leaves none to the other.
+            # Otherwise the sort of one join side merges its runs with the whole pool and leaves nothing for the other.
             session.sql("SET datafusion.runtime.max_spill_merge_fan_in = 4")
         return session
 
     def put_back(self, session: SessionContext, kind: SessionKind) -> None:
-        """One that has no tables and kernels any more."""
+        """Return a session to the pool. Its tables and kernels must have been deregistered."""
         idle = self._idle.setdefault(kind, [])
         if len(idle) < _IDLE_SESSIONS_MAX:
             idle.append(session)
 
     def _environment(self, kind: SessionKind) -> RuntimeEnvBuilder:
-        """One pool is for fragments that run side by side, one as large for those that may spill."""
+        """Return the DataFusion runtime, with its memory pool, for a session configuration.
+
+        Parallel fragments share one pool, and fragments that may spill share another of the same size.
+        """
         from datafusion import RuntimeEnvBuilder
 
         size, may_spill = kind.memory_bytes or self._memory_bytes, kind.way is not Way.PARALLEL
@@ -109,7 +118,10 @@ class Sessions:
 
 @functools.cache
 def hash_function() -> ScalarUDF:
-    """``xxhash64`` alone of the engine's functions for Spark: the others would replace some that are used."""
+    """Return the engine's Spark-compatible ``xxhash64`` function.
+
+    Enabling all Spark functions would replace some that we use.
+    """
     from datafusion import SessionContext
 
     session = SessionContext()
@@ -118,6 +130,7 @@ def hash_function() -> ScalarUDF:
 
 
 def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
+    """Return the DataFusion options for a session configuration."""
     is_merging = kind.way is Way.MERGING
     options: dict[str, object] = {
         **dict.fromkeys(PHYSICAL_RULES_DISABLED.values(), False),
@@ -131,21 +144,22 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
         "optimizer.prefer_hash_join": not is_merging,
         "optimizer.join_reordering": not kind.has_chosen_sides,
         "optimizer.repartition_joins": not kind.has_small_builds,
-        # Whole numbers find their partners in an array instead of a hash table, also if they are sparse.
+        # Integer join keys are looked up in an array instead of a hash table, even if they are sparse.
         "execution.perfect_hash_join_min_key_density": 0.02 if kind.has_small_builds else 0.15,
         "execution.perfect_hash_join_small_build_threshold": _array_keys(kind),
-        # Grouping within each partition first is given up sooner: at 0.8 tables of a million groups were filled twice.
+        # Give up partial aggregation sooner: at 0.8, tables of a million groups were filled twice.
         "execution.skip_partial_aggregation_probe_ratio_threshold": 0.3,
         "execution.skip_partial_aggregation_probe_rows_threshold": 16_384 if kind.has_small_groups else 100_000,
         "execution.collect_statistics": False,
         "execution.sort_spill_reservation_bytes": min(10 * limits.MIB, memory_bytes // 32),
-        # Sorting the branches of a union each for itself fails at planning if a key is constant in one of them.
+        # Sorting each branch of a union separately fails in planning if a key is constant in one of them.
         "optimizer.repartition_sorts": not kind.has_union,
-        # `x IS TRUE` is never NULL for the planner and may be for what it plans; both are right about the rows.
+        # `x IS TRUE` is not nullable in the logical plan but may be in the physical one. The rows are right either way.
         "execution.skip_physical_aggregate_schema_check": True,
     }
     if is_merging:
-        # It joins by merging only in several partitions. Nothing else is spread, so each repartitioning has one input.
+        # The engine uses merge joins only with several partitions. Nothing else is repartitioned, so each
+        # repartitioning has one input.
         spread = (
             "enable_round_robin_repartition",
             "repartition_aggregations",
@@ -153,13 +167,15 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
             "repartition_file_scans",
         )
         options |= {f"optimizer.{name}": False for name in spread}
-        # The limits that gather the sides would be taken for those of a DISTINCT below them.
+        # The limits that gather the join sides would be mistaken for limits on a DISTINCT below them.
         options["optimizer.enable_distinct_aggregation_soft_limit"] = False
     return options
 
 
 def _array_keys(kind: SessionKind) -> int:
-    """How far apart the least and the greatest key of a join may be for an array, at four bytes each, however few there are."""
+    """Return the widest range of integer join keys for which the engine uses an array, at four bytes per entry, however
+    sparse the keys are.
+    """
     return (8_388_608 if kind.has_long_probes else 262_144) if kind.has_small_builds else 1_024
 
 
@@ -167,7 +183,8 @@ def _array_keys(kind: SessionKind) -> int:
 def _start_threads() -> None:
     """Start the engine's threads with a lower priority, so that small statements and writes go first.
 
-    It starts them at its first use, and on Linux a thread has the nice value of the one that made it (setpriority(2), clone(2)).
+    The engine starts them on first use, and on Linux a thread inherits the nice value of its creator (setpriority(2),
+    clone(2)).
     """
 
     def first_use() -> None:

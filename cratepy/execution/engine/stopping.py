@@ -1,13 +1,13 @@
-"""Joins that can be stopped: where a check is put and how small batches have to be.
+"""Makes joins cancellable, by deciding where cancellation checks go and how short batches must be.
 
-The engine's operators end when their stream is dropped, but only at points where they yield, which joins without an
-equality and joins of many to many seldom reach (apache/datafusion issue 19358). What ends them is a kernel that raises:
+The engine's operators end when their stream is dropped, but only at points where they yield. Nested-loop joins and
+many-to-many joins seldom reach one (apache/datafusion issue 19358), so they are ended by a kernel that raises:
 
-* A join with an equality evaluates its condition for each chunk of pairs: a check of both sides stands first in it
-  (4 ns a row), unless the join follows a key and so makes few pairs.
-* In a join without one such a check costs ten times the join. There it stands in front of both sides instead, and
-  batches are so small that the pairs made between two checks are few.
-* If even the smaller side is too large for that, the check goes into the condition all the same: such a join takes hours.
+- An equi-join evaluates its condition for each chunk of pairs. A check over both sides comes first in that condition (4
+  ns per row), unless the join is on a key and so produces few pairs.
+- In a nested-loop join such a check costs ten times as much as the join. The check filters each side instead, and
+  batches are so short that few pairs are produced between two checks.
+- If even the smaller side is too large for that, the check goes into the condition anyway: such a join takes hours.
 """
 
 from __future__ import annotations
@@ -52,17 +52,17 @@ from cratepy.model.relations import (
 )
 from cratepy.records import dataclass
 
-#: Pairs a join without an equality makes between two checks: some milliseconds, whatever is done with them.
+#: The pairs that a nested-loop join may produce between two checks: a few milliseconds, whatever is done with them.
 _PAIRS_MAX: Final = 10_000_000
 _BATCH_ROWS: Final = 8_192
 _BATCH_ROWS_MIN: Final = 64
-#: A condition with more parts than this is costly.
+#: A condition with more subexpressions than this is costly.
 _CHEAP_PARTS_MAX: Final = 12
 
 
 @dataclass(frozen=True, slots=True)
 class Checks:
-    """Conditions to add to a join: to each side, and to the pairs; None: none there."""
+    """The SQL conditions to add to a join's left side, right side and join condition. None means no check there."""
 
     left: str | None = None
     right: str | None = None
@@ -70,13 +70,16 @@ class Checks:
 
 
 class JoinGuard:
-    """Decides once per fragment; the renderer asks for each join. ``input_rows`` are the rows of the numbered inputs."""
+    """Places the cancellation and size checks of one fragment's joins, and limits its batch length.
+
+    ``input_rows`` has the row count of each numbered input.
+    """
 
     def __init__(self, relation: Relation, input_rows: Sequence[int], text: Text) -> None:
         self._text = text
         self._input_rows = input_rows
         loops = _loops(relation)
-        #: At most; None: any number.
+        #: The most rows that a batch may have, or None for no limit.
         self.batch_rows = _BATCH_ROWS if loops else None
         for join in loops:
             wanted = self._wanted_batch_rows(join)
@@ -84,16 +87,21 @@ class JoinGuard:
                 self.batch_rows = min(self.batch_rows or wanted, wanted)
 
     def _wanted_batch_rows(self, join: Join) -> int:
+        """Return the batch length at which a nested-loop join produces few enough pairs per batch, or 0 if its size is
+        unknown.
+        """
         smaller = min(self.rows_max(join.left), self.rows_max(join.right))
         return 0 if math.isinf(smaller) else int(_PAIRS_MAX // max(smaller, 1))
 
     def checks(self, join: Join) -> Checks:
+        """Return the cancellation and size checks to add to a join."""
         checks = self._stop_checks(join)
         left, right = self._with_array_check(checks.left, join.left), self._with_array_check(checks.right, join.right)
         return Checks(left, right, checks.pairs)
 
     def _with_array_check(self, check: str | None, side: Relation) -> str | None:
-        """Add the check that computed arrays are small enough to be copied into every row of a batch.
+        """Add to ``check`` a test that the side's computed arrays are small enough to be copied into every row of a
+        batch.
 
         The size of stored arrays is known before the fragment starts, and has already shortened its batches.
         """
@@ -122,21 +130,23 @@ class JoinGuard:
         pairs = self._check(_no_key(left, join), _no_key(right, join)) if left and right else None
         if not _is_loop(join) or self._wanted_batch_rows(join) < _BATCH_ROWS_MIN:
             return Checks(pairs=pairs)
-        # Over the pairs of another such join the engine evaluates the condition for so few rows at once that a batch takes long.
+        # Above another nested-loop join, the engine evaluates the condition for so few rows at a time that a batch
+        # takes long.
         is_stacked = len(_loops(join)) > 1 and self._wanted_batch_rows(join) < _BATCH_ROWS
         return Checks(
             left=self._check(*_cover(join.left)) if left else None,
             right=self._check(*_cover(join.right)) if right else None,
-            # Beside a costly condition a check of the pairs costs little, and without it they would take long.
+            # Next to a costly condition a check on the pairs is cheap, and without it cancellation would be slow.
             pairs=pairs if join.condition is not None and (is_stacked or _is_costly(join.condition)) else None,
         )
 
     def number_check(self) -> str:
-        """The name of a check of one column of bigint."""
+        """Register a cancellation check that takes one bigint column, and return the kernel's name."""
         key = ("check", str(pa.int64()))
         return self._text.kernel(key, lambda: _always_true, [pa.int64()], pa.bool_(), is_volatile=True)
 
     def _check(self, *columns: OutputColumn) -> str:
+        """Render a call of a cancellation check kernel over the columns."""
         types = [arrow_type(column.type) for column in columns]
         name = self._text.kernel(
             ("check", *map(str, types)), lambda: _always_true, types, pa.bool_(), is_volatile=True, is_light=True
@@ -144,7 +154,7 @@ class JoinGuard:
         return f"{name}({', '.join(f'c{column.id}' for column in columns)})"
 
     def rows_max(self, relation: Relation) -> float:
-        """No more rows than this come from the tree; infinite if nothing is known."""
+        """Return an upper bound on the relation's number of rows, or infinity if none is known."""
         match relation:
             case ExchangeInput():
                 return self._input_rows[relation.phase]
@@ -175,14 +185,20 @@ class JoinGuard:
 
 
 def _no_key(columns: Sequence[OutputColumn], join: Join) -> OutputColumn:
-    """Of a check of a key the engine infers one of the other side's key, and makes that for all of its rows."""
+    """Choose the column to pass to a cancellation check, preferring an integer that is not a join key.
+
+    From a check on a key, the engine infers one on the other side's key and evaluates it for all rows of that side.
+    """
     equalities = [part for part in conjuncts(join.condition) if _is_equality(part, join)]
     keys = {part.id for equality in equalities for part in subexpressions(equality) if isinstance(part, Column)}
     return min(columns, key=lambda column: (column.id in keys, not column.type.is_integer))
 
 
 def _cover(relation: Relation) -> list[OutputColumn]:
-    """Columns that come from every leaf of the joins below: a check of fewer would be pushed down to where they are."""
+    """Choose output columns that together come from every leaf of the joins below.
+
+    A check on fewer would be pushed down to their leaves.
+    """
     origins = _origins(relation)
     missing = set[int]().union(*origins.values())
     chosen: list[OutputColumn] = []
@@ -194,7 +210,10 @@ def _cover(relation: Relation) -> list[OutputColumn]:
 
 
 def _origins(relation: Relation) -> dict[int, frozenset[int]]:
-    """For each output column the leaves of joins it comes from (an aggregation is a leaf: no filter passes it unseen)."""
+    """Map each output column id to the join leaves that it comes from.
+
+    An aggregation counts as a leaf, because filters are not silently pushed through it.
+    """
     match relation:
         case Join(kind="semi" | "anti"):
             return _origins(relation.left)
@@ -215,7 +234,9 @@ def _origins(relation: Relation) -> dict[int, frozenset[int]]:
 
 
 def _is_costly(condition: Expression) -> bool:
-    """Whether judging a pair takes much longer than making it: anything but a little arithmetic."""
+    """Return True if evaluating the condition takes much longer than producing a pair, as anything but a little
+    arithmetic does.
+    """
     parts = list(subexpressions(condition))
     return len(parts) > _CHEAP_PARTS_MAX or any(
         not (part.type.is_integer or part.type.kind in ("boolean", "real", "double precision")) for part in parts
@@ -223,12 +244,12 @@ def _is_costly(condition: Expression) -> bool:
 
 
 def _always_true(*arrays: pa.Array) -> pa.Array:
-    """The stop itself is in every kernel's guard."""
+    """Return true for every row. The cancellation check itself is in the wrapper around every kernel."""
     return pa.array(np.ones(len(arrays[0]), dtype=bool))
 
 
 def _loops(relation: Relation) -> list[Join]:
-    """The joins without an equality."""
+    """Return all nested-loop joins in the tree, which are those without an equality between their sides."""
     found = [join for child in children(relation) for join in _loops(child)]
     return [relation, *found] if isinstance(relation, Join) and _is_loop(relation) else found
 

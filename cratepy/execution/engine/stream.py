@@ -1,13 +1,14 @@
-"""A running fragment seen from trio: batches out, bounded, stoppable at once.
+"""Exposes a running fragment to trio as a bounded stream of batches that can be cancelled promptly.
 
 ::
 
-    trio task                    loop thread                  engine's threads
-    receive() ◄── ready queue ◄── pump: async for batch ◄──── operators
-              ──► room ─────────►
+  trio task                     loop thread                   engine's threads
+  receive() ◄── ready queue ◄── pump: async for batch ◄────── operators
+            ──► capacity ─────►
 
-The pump reads the next batch only while fewer than ``READY_BATCHES_MAX`` wait, so an unread result costs nothing. Leaving
-the scope marks the fragment stopped (kernels and join checks raise) and cancels the pump (operators that yield end).
+The pump reads the next batch only while fewer than ``READY_BATCHES_MAX`` are queued, so an unread result costs nothing.
+Leaving the ``async with`` block marks the fragment as stopped, which makes kernels and join checks raise, and cancels
+the pump, which ends the operators that yield.
 """
 
 from __future__ import annotations
@@ -28,12 +29,15 @@ if TYPE_CHECKING:
 
     from cratepy.execution.engine.loop import LoopThread
 
-#: Batches read from the engine that nobody has received yet.
+#: The most batches that are read from the engine ahead of the consumer.
 READY_BATCHES_MAX: Final = 4
 
 
 class FragmentStream:
-    """``async with``; ``receive`` gives (partition, batch) and None at the end. Not for two tasks at once."""
+    """A running fragment as an async context manager. ``receive`` returns (partition, batch), or None at the end.
+
+    Only one task may use it at a time.
+    """
 
     def __init__(
         self,
@@ -71,7 +75,9 @@ class FragmentStream:
         return self
 
     async def _begin(self, start: Callable[[], Any]) -> None:
-        """Plan on a worker thread (milliseconds of CPU), then read in the loop's."""
+        """Wait for a concurrency slot, plan the fragment on a worker thread (milliseconds of CPU), and start reading it
+        on the loop thread.
+        """
 
         def begin() -> tuple[LoopThread, Any]:
             return self._loop_of(), start()
@@ -98,7 +104,7 @@ class FragmentStream:
         self.close()
 
     def close(self) -> None:
-        """Stop the fragment; what it does is over within a tenth of a second."""
+        """Stop the fragment. Its work ends within a tenth of a second."""
         self._is_left = True
         self._end_turn()
         self._stop()
@@ -107,13 +113,13 @@ class FragmentStream:
             self._cancel()
 
     async def receive(self) -> tuple[int, pa.RecordBatch] | None:
-        """The next (partition, batch); None at the end. Raises the fragment's CrateError."""
+        """Return the next (partition, batch), or None at the end. Raise the fragment's CrateError if it fails."""
         while True:
             if self._ready:
                 item = self._ready.popleft()
                 self._has_given = True
                 self._end_turn()
-                assert self._loop is not None, "it gave something"
+                assert self._loop is not None, "a batch was read, so the loop was started"
                 self._loop.call(self._make_room)
                 return item
             if self._is_done:
@@ -125,13 +131,19 @@ class FragmentStream:
             self._wakeup = trio.Event()
 
     def _end_turn(self) -> None:
-        """With the first batch: most of the work is done then, and from there on a slow client sets the pace."""
+        """Release the concurrency slot, if one is held.
+
+        This happens at the first batch: most of the work is done by then, and afterwards a slow client sets the pace.
+        """
         if self._turn is not None:
             self._turn.release_on_behalf_of(self)
             self._turn = None
 
     async def _fail(self, error: BaseException) -> None:
-        """Run the fragment another way if there is one and nothing was given yet; else raise."""
+        """Restart the failed fragment in the next execution mode if there is one and no batch has been returned.
+
+        Otherwise raise.
+        """
         self._error = None
         again = None if self._has_given else self._restart(error)
         if again is None:
@@ -139,14 +151,15 @@ class FragmentStream:
         self._is_done = False
         await self._begin(again)
 
-    # --- in the loop's thread ---
+    # --- on the loop thread ---
 
     def _make_room(self) -> None:
         if self._room is not None:
             self._room.set()
 
     async def _pump(self, stream: Any) -> None:
-        import asyncio  # by the loop's thread, which has it
+        """Move batches from the engine's stream to the ready queue, pausing while the queue is full."""
+        import asyncio  # already imported by the loop thread
 
         self._room = asyncio.Event()
         try:
@@ -176,7 +189,9 @@ class FragmentStream:
 
 
 def _bare(error: BaseException) -> BaseException:
-    """The error without its frames: they hold the stream, and that its share of the engine's pool, until somebody looks for
-    garbage. A node refused all larger statements after one that needed too much.
+    """Return the error without its traceback.
+
+    The traceback's frames keep the stream, and so its memory in the engine's pool, alive until the next garbage
+    collection. After one statement ran out of memory, the node would refuse all larger statements.
     """
     return error.with_traceback(None)

@@ -1,7 +1,9 @@
-"""An input that the engine reads part by part, on its own threads, so that a scan needs little memory however large its table is.
+"""Lets the engine pull an input block by block on its own threads, so that a scan needs little memory however large its
+table is.
 
-The only table that DataFusion pulls from Python in several partitions is a pyarrow dataset. Of that it calls ``schema``, ``scanner`` and
-``get_fragments``, of a fragment ``scanner``, and of a scanner ``projected_schema`` and ``to_batches`` (datafusion-python, dataset_exec.rs).
+The only kind of table that DataFusion pulls from Python in several partitions is a pyarrow dataset, so this module
+imitates one. DataFusion calls ``schema``, ``scanner`` and ``get_fragments`` on the dataset, ``scanner`` on a fragment,
+and ``projected_schema`` and ``to_batches`` on a scanner (datafusion-python, dataset_exec.rs).
 """
 
 from __future__ import annotations
@@ -27,7 +29,11 @@ from cratepy.records import dataclass
 def register_streamed(
     session: Any, name: str, given: FragmentInput, notes: Notes, *, partitions: int, batch_rows: int, compacts: bool
 ) -> None:
-    """``compacts``: a batch holds only its own texts. The pool charges each for all buffers that it refers to."""
+    """Register an input as the view ``name``, which the engine reads lazily in ``partitions`` partitions.
+
+    With ``compacts``, each batch is copied so that it holds only its own strings. The memory pool charges a batch for
+    all buffers that it refers to.
+    """
     schema = arrow_schema(given.columns)
 
     chunks, turn = given.files.chunks() if isinstance(given.files, FileChunks) else None, threading.Lock()
@@ -46,20 +52,20 @@ def register_streamed(
 
     fragments = [_Reader(partial(batches, first), schema) for first in range(partitions)]
     session.register_dataset(f"{name}_parts", _Dataset(fragments))
-    # Conditions on plain columns would be left to the dataset, and Arrow compares in its own way.
+    # Conditions on bare columns would be pushed into the dataset, and Arrow's comparisons differ from the engine's.
     shown = ", ".join(f"{opaque(column)} AS {column}" for column in schema.names)
     session.sql(f"CREATE VIEW {name} AS SELECT {shown} FROM {name}_parts")
 
 
 @dataclass(frozen=True, slots=True)
 class _Reader:
-    """A fragment, and its scanner."""
+    """Acts as both a pyarrow dataset fragment and its scanner."""
 
     batches: Callable[[], Iterable[pa.RecordBatch]]
     projected_schema: pa.Schema
 
     def scanner(self, *_: Any, columns: Sequence[str] | None = None, filter: Any = None, **_options: Any) -> _Reader:
-        """A filter that gets here names no column."""
+        """Return a scanner for the given columns. A filter that is pushed down this far is always constant."""
         schema = self.projected_schema
         has_rows = filter is None or pa.table({"any": [0]}).filter(pc.scalar(True) & filter).num_rows
         wanted = schema if columns is None else pa.schema(map(schema.field, columns))

@@ -1,7 +1,4 @@
-"""Rewriting expressions: columns replaced, parts mapped.
-
-In: an expression and what to put in place of its parts. Out: the new expression; parts that do not change are shared.
-"""
+"""Rewrites expressions by replacing their subexpressions or columns. Unchanged subexpressions are shared."""
 
 from __future__ import annotations
 
@@ -31,7 +28,10 @@ Change = Callable[[Expression], Expression | None]
 
 
 def mapped(expression: Expression, change: Change) -> Expression:
-    """The expression with ``change`` applied from the top; None means: go on with the parts."""
+    """Rewrite an expression top-down.
+
+    ``change`` returns a replacement for a node, or None to descend into its children.
+    """
     changed = change(expression)
     if changed is not None:
         return changed
@@ -76,10 +76,10 @@ def mapped_keys(keys: tuple[SortKey, ...], change: Change) -> tuple[SortKey, ...
 
 
 def substituted(expression: Expression, known: Mapping[int, Expression]) -> Expression:
-    """Columns replaced by what computes them."""
+    """Replace each column whose id is in ``replacements`` with the corresponding expression."""
     return mapped(expression, lambda part: known.get(part.id) if isinstance(part, Column) else None)
 
 
 def outer_bound(expression: Expression, known: Mapping[int, Expression]) -> Expression:
-    """Outer columns replaced by columns at hand."""
+    """Replace each outer column whose id is in ``replacements`` with the corresponding expression."""
     return mapped(expression, lambda part: known.get(part.id) if isinstance(part, OuterColumn) else None)

@@ -1,7 +1,4 @@
-"""Walking and rewriting relation trees: nodes, expressions, outer columns, and the small parts joins are made of.
-
-In: relations. Out: what is in them, or the same tree with other expressions. Shared by the two halves of ``decorrelate``.
-"""
+"""Helpers to walk and rewrite relation trees, and to build small pieces of plans and expressions."""
 
 from __future__ import annotations
 
@@ -45,18 +42,21 @@ from cratepy.model.types import BOOLEAN
 
 
 def nodes(relation: Relation) -> Iterator[Relation]:
+    """Yield the relation and all operators below it, depth first."""
     yield relation
     for child in children(relation):
         yield from nodes(child)
 
 
 def has_repeated_part(relation: Relation) -> bool:
-    """Whether a part of the tree may be run more than once, or by values from outside of it: in a subquery or a recursion."""
+    """Return True if the tree has a subquery or a recursive query, so that part of it may run repeatedly or depend on
+    outer values.
+    """
     return any(isinstance(node, Apply | RecursiveQuery) for node in nodes(relation))
 
 
 def limit_end(limit: Limit, context: StatementContext) -> int | None:
-    """Its count plus its offset, as far as a bigint goes; None if it has no count."""
+    """Return a limit's count plus its offset, capped at the largest bigint, or None if it has no count."""
     count, offset = (value_of(one, NO_COLUMNS, context) if one else None for one in (limit.count, limit.offset))
     return None if count is None else min(count + (offset or 0), 2**63 - 1)
 
@@ -66,17 +66,19 @@ def largest_id(relation: Relation) -> int:
 
 
 def named_columns(relation: Relation) -> set[int]:
-    """The ids that expressions of the tree name."""
+    """Return the ids of all columns that the tree's expressions refer to."""
     return column_ids(one for node in nodes(relation) for one in expressions_of(node))
 
 
 def column_ids(expressions: Iterable[Expression]) -> set[int]:
-    """Returns the ids of the columns that the expressions name."""
+    """Return the ids of the columns that the expressions refer to."""
     return {part.id for one in expressions for part in subexpressions(one) if isinstance(part, Column)}
 
 
 def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:
-    """Returns the ids of the columns that rows are sorted or grouped by, and of those that such keys are computed from."""
+    """Return the ids of the columns that rows are sorted or grouped by, and of the columns that those keys are computed
+    from.
+    """
     found: set[int] = set()
     for node in nodes(relation):
         keys: list[Expression] = []
@@ -92,7 +94,7 @@ def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:
                 for call in (item.expression for item in node.aggregates):
                     assert isinstance(call, Aggregate)
                     keys += (*(key.expression for key in call.order_by), *(call.arguments if call.is_distinct else ()))
-                    # These become aggregates with an order when they are rendered.
+                    # These are rendered as ordered aggregates.
                     keys += call.arguments if call.function in ("min_by", "max_by") else ()
             case WindowCalculation():
                 for window in (item.expression for item in node.items):
@@ -105,7 +107,7 @@ def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:
 
 
 def expressions_of(relation: Relation) -> Iterator[Expression]:
-    """The expressions of one operator."""
+    """Yield the expressions of one operator, without those of its children."""
     match relation:
         case Filter():
             yield relation.predicate
@@ -137,7 +139,7 @@ def expressions_of(relation: Relation) -> Iterator[Expression]:
 
 
 def outer_columns(relation: Relation, within: frozenset[int]) -> dict[int, OuterColumn]:
-    """The outer columns used in the tree, of the ids given."""
+    """Return the outer columns that the tree refers to, by id, restricted to the ids in ``within``."""
     found: dict[int, OuterColumn] = {}
     for node in nodes(relation):
         for expression in expressions_of(node):
@@ -148,10 +150,11 @@ def outer_columns(relation: Relation, within: frozenset[int]) -> dict[int, Outer
 
 
 def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowCalculation:
-    """Computes the keys of windows, and constant arguments of their aggregates, as columns with new ids beneath them.
+    """Move the keys of windows, and constant arguments of their aggregates, into a projection below them with new
+    column ids.
 
-    The engine loses the order of some functions of a column, and cannot plan ``OVER (ORDER BY abs(abs(x)))``. It also names
-    aggregates by their arguments' values, and refuses two of one name. Keys that are written as constants are left out.
+    The engine loses the order of some functions of a column, and cannot plan ``OVER (ORDER BY abs(abs(x)))``. It also
+    names aggregates after their arguments' values, and refuses two of the same name. Constant keys are dropped.
     """
     made: dict[bytes, Item] = {}
 
@@ -171,10 +174,10 @@ def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowC
         if window_of(window.function) is None and not any(map(has_columns, arguments)):
             arguments = tuple(map(beneath, arguments))
         elif window.filter is None and arguments and isinstance(arguments[0], Call) and has_columns(arguments[0]):
-            # The engine takes ``x + 1`` and ``1 + x`` for one expression, and then fails on two equal windows.
+            # The engine treats ``x + 1`` and ``1 + x`` as one expression, and then fails on two equal windows.
             arguments = (beneath(arguments[0]), *arguments[1:])
         parts = tuple(beneath(part) for part in window.partition_by if not _is_constant(part))
-        # Offsets of a frame are counted from a key, even if all rows have the same.
+        # A frame's offsets are relative to the key, so it is needed even if it is constant.
         needs_keys = window.frame is not None and window.frame.unit != "rows"
         keys = tuple(
             msgspec.structs.replace(key, expression=beneath(key.expression))
@@ -194,10 +197,11 @@ def _is_constant(expression: Expression) -> bool:
 
 
 def with_order_columns(relation: Aggregation, ids: Iterator[int]) -> Aggregation:
-    """Computes the sort keys of ordered aggregates below the aggregation, with a column of its own for each position.
+    """Move the sort keys of ordered aggregates into a projection below the aggregation, with a separate column for each
+    key position.
 
-    The engine cannot merge the partial results of an aggregate if two of its keys are the same, even if they only become the
-    same when it simplifies them. The keys of a DISTINCT aggregate stay, because they have to read like its argument.
+    The engine cannot merge the partial results of an aggregate if two of its keys are the same, even if they become the
+    same only by simplification. The keys of a DISTINCT aggregate stay, because their SQL must match its argument.
     """
     made: dict[tuple[int, bytes], Item] = {}
 
@@ -221,6 +225,7 @@ def with_order_columns(relation: Aggregation, ids: Iterator[int]) -> Aggregation
 
 
 def passing(columns: tuple[OutputColumn, ...]) -> tuple[Item, ...]:
+    """Return projection items that pass these columns through unchanged."""
     return tuple(Item(column.id, column.name, column_of(column)) for column in columns)
 
 
@@ -229,6 +234,7 @@ def column_of(column: OutputColumn) -> Column:
 
 
 def same(left: Expression, right: Expression) -> Call:
+    """Return the expression ``left IS NOT DISTINCT FROM right``."""
     return Call("op_is_not_distinct_from", (left, right), BOOLEAN)
 
 
@@ -240,7 +246,9 @@ def conjunction(conditions: list[Expression]) -> Expression:
 
 
 def changed_expressions(relation: Relation, change: Callable[[Expression], Expression]) -> Relation:
-    """The tree with every expression replaced."""
+    """Return the tree with ``change`` applied to its operators' expressions, except those of limits
+    and scan filters.
+    """
     match relation:
         case Filter():
             return Filter(changed_expressions(relation.child, change), change(relation.predicate))

@@ -24,7 +24,7 @@ from cratepy.functions.kernel_results import flags, numbers
 if TYPE_CHECKING:
     from datafusion import WindowUDF
 
-#: The distances from a row to the first and to the last row of its ROWS frame; None stands for another kind of frame.
+#: The offsets from a row to the first and last row of its ROWS frame, or None for other kinds of frame.
 RowOffsets = tuple[int, int] | None
 
 
@@ -38,8 +38,8 @@ def window_function(
     offsets: RowOffsets,
     ignores_nulls: bool,
 ) -> WindowUDF:
-    """Return the function of the engine that computes ``function``, registered as ``name``."""
-    from datafusion.user_defined import WindowEvaluator, udwf  # as late as the engine's session
+    """Return a DataFusion user-defined window function called ``name`` that computes ``function`` with NumPy."""
+    from datafusion.user_defined import WindowEvaluator, udwf  # imported lazily, like the engine's session
 
     def evaluate(columns: list[Any]) -> Any:
         given = columns[: -3 if offsets is None else -1]
@@ -78,7 +78,7 @@ def _frames(measures: list[np.ndarray], offsets: RowOffsets) -> tuple[np.ndarray
 
 
 def _shift(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, direction: int, *, ignores_nulls: bool) -> Any:
-    """Compute lag or lead: the value so many rows away, or the default where the partition has no such row."""
+    """Compute lag or lead: the value at the given row offset, or the default if the partition has no such row."""
     values, offsets, *default = arguments
     rows = np.arange(len(values))
     steps = direction * numbers(offsets).astype(np.int64)
@@ -106,7 +106,7 @@ def _pick(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, *, is_last
 
 
 def _known_rows(values: Any) -> tuple[np.ndarray, np.ndarray]:
-    """Return the positions of the values that are not NULL, and how many of those lie before each position.
+    """Return the positions of the non-NULL values, and how many of them come before each position.
 
     Both arrays also have an entry for the position after the last row.
     """
@@ -115,21 +115,21 @@ def _known_rows(values: Any) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _take(arrays: list[Any], positions: np.ndarray, is_null: np.ndarray) -> Any:
-    """Return the values at positions of the arrays laid end to end."""
+    """Return the values at ``positions`` in the concatenation of the arrays, and NULL where ``is_null`` is set."""
     plain = _with_plain_texts(arrays[0].type)
     values = pa.concat_arrays([array.cast(plain) for array in arrays])
     return values.take(pa.array(positions, mask=is_null)).cast(arrays[0].type)
 
 
 def _with_plain_texts(kind: Any) -> Any:
-    """The type with texts that Arrow can take values of: of views it cannot."""
+    """Return the Arrow type with string views replaced by strings. Arrow's take does not support views."""
     if pa.types.is_list(kind):
         return pa.list_(_with_plain_texts(kind.value_type))
     return pa.string() if kind == pa.string_view() else kind
 
 
 def _ntile(counts: Any, starts: np.ndarray, ends: np.ndarray) -> Any:
-    """Divide each partition into buckets whose sizes differ by one at most, the larger ones first."""
+    """Divide each partition into buckets whose sizes differ by at most one, with the larger ones first."""
     is_null = flags(counts.is_null())[starts]
     buckets = np.where(is_null, 1, numbers(counts)[starts])
     if (buckets <= 0).any():

@@ -1,6 +1,6 @@
 """Divides the window functions of one operator into groups that can share a sort.
 
-The renderer gives each group a SELECT of its own. If the engine sees two windows with opposite orders together, it sorts
+The renderer gives each group its own SELECT. If the engine sees two windows with opposite orders together, it sorts
 once and computes one of them backwards, which reverses the result of ``array_agg`` and ``string_agg``.
 """
 
@@ -14,17 +14,18 @@ import msgspec
 from cratepy.model.expressions import Expression, SortKey, Window
 from cratepy.model.relations import Item
 
-#: Functions that depend on the positions of rows alone, and neither on peers nor on a frame.
+#: Functions that depend only on row positions, not on peers or a frame.
 _POSITIONAL: Final = frozenset({"row_number", "lag", "lead", "ntile"})
 
-#: A window function and the ids of all output columns that show it.
+#: A window function and the ids of all output columns that hold its result.
 WindowCall = tuple[Window, list[int]]
 
 
 def group_by_sort(items: Sequence[Item], input_order: tuple[SortKey, ...]) -> list[list[WindowCall]]:
-    """Returns groups of calls with one PARTITION BY, whose ORDER BY is a prefix of that of the group's first call.
+    """Group window calls that can share a sort: they have the same PARTITION BY, and each ORDER BY is a prefix of the
+    first call's.
 
-    A positional function without an ORDER BY takes ``input_order``, so ``row_number() OVER ()`` numbers the rows of a
+    A positional function without an ORDER BY uses ``input_order``, so ``row_number() OVER ()`` numbers the rows of a
     sorted subquery in their order, as it does in PostgreSQL.
     """
     calls: dict[bytes, WindowCall] = {}
@@ -45,7 +46,7 @@ def group_by_sort(items: Sequence[Item], input_order: tuple[SortKey, ...]) -> li
 
 
 def sort_expressions(group: Sequence[WindowCall]) -> list[Expression]:
-    """Returns the expressions by which the rows are sorted for a group."""
+    """Return the expressions that the rows are sorted by for a group of window calls."""
     first, _ = group[0]
     return [*first.partition_by, *(key.expression for key in first.order_by)]
 
@@ -58,5 +59,5 @@ def ends_before_current_value(window: Window) -> bool:
 
 def _shares_sort(window: Window, first: Window) -> bool:
     if ends_before_current_value(window) or ends_before_current_value(first):
-        return False  # The second of its windows could equal another one, which the engine refuses.
+        return False  # Its second window could equal another, which the engine refuses.
     return window.partition_by == first.partition_by and window.order_by == first.order_by[: len(window.order_by)]

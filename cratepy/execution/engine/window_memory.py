@@ -1,4 +1,8 @@
-"""A bound for windows that need the end of their partition: the engine holds all their input, twice, and its pool does not see that."""
+"""Limits the memory of window functions.
+
+For windows that need the end of their partition, the engine holds all input twice, and its memory pool does not account
+for that.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +23,16 @@ from cratepy.model.expressions import Window
 from cratepy.model.relations import OutputColumn, WindowCalculation, output_columns
 
 _VALUE_BYTES: Final = 16
-#: The engine makes the result of each row alone, and then copies them into one array.
+#: The engine builds each row's result separately, and then copies them into one array.
 _RESULT_COPIES: Final = 2
 _NEED_THE_COUNT: Final = frozenset({"percent_rank", "cume_dist", "ntile"})
 
 
 def input_check(relation: WindowCalculation, rows_max: float, text: Text) -> str | None:
-    """Return a condition on the input rows that raises before the windows take too much memory; None if they cannot."""
+    """Render a condition on the input rows that raises before the windows take too much memory.
+
+    Return None if no check is needed.
+    """
     windows = [item.expression for item in relation.items if isinstance(item.expression, Window)]
     room = text.memory_bytes // (_VALUE_BYTES * len(output_columns(relation)))
     checks = [_frame_check(window, text) for window in windows if window.function.startswith(GATHERING_PREFIX)]
@@ -37,7 +44,10 @@ def input_check(relation: WindowCalculation, rows_max: float, text: Text) -> str
 
 
 def _frame_check(window: Window, text: Text) -> str:
-    """Bound the frames that are gathered as lists: the engine makes those of all peers of a row at once."""
+    """Render a check that limits the rows of frames collected as lists.
+
+    The engine builds the lists of all peers of a row at once.
+    """
 
     def check(sizes: pa.Array) -> pa.Array:
         if numbers(sizes).max(initial=0) > limits.GATHERED_FRAME_ROWS_MAX:
@@ -49,7 +59,9 @@ def _frame_check(window: Window, text: Text) -> str:
 
 
 def _result_check(sizes: OutputColumn, text: Text) -> str:
-    """Check the bytes that a window function is going to make of a batch, or of all rows if the engine holds them."""
+    """Render a check of the size of a window function's results: per batch, or in total if the engine
+    holds them all.
+    """
     lock, held = threading.Lock(), 0
 
     def check(row_bytes: pa.Array) -> pa.Array:
@@ -68,7 +80,10 @@ def _result_check(sizes: OutputColumn, text: Text) -> str:
 
 
 def _row_count_check(room: int, text: Text, *, may_restart: bool) -> str:
-    """Count the rows. At too many the fragment starts again in small batches if it can stream, and fails otherwise."""
+    """Render a check that counts the input rows and raises beyond ``row_limit``.
+
+    With ``may_restart`` the fragment then restarts in short batches. Otherwise it fails.
+    """
     lock, seen = threading.Lock(), 0
 
     def count(rows: pa.Array) -> pa.Array:
@@ -87,6 +102,7 @@ def _has_streaming_form(window: Window) -> bool:
 
 
 def _holds_all(window: Window) -> bool:
+    """Return True if the engine keeps all rows of a partition in memory to compute this window."""
     if window.function.startswith(EVALUATOR_PREFIX):
         return True
     if window_of(window.function) is not None:

@@ -43,11 +43,12 @@ from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item, Project, Relation, WindowCalculation, children, output_columns, with_children
 from cratepy.model.types import BIGINT, DOUBLE
 
-#: Stands before the name of a function of the second stage.
+#: The prefix of the name of a second-stage function.
 EVALUATOR_PREFIX: Final = "_evaluate_"
-#: Stands before the name of a moving aggregate that gathers its frames. Its last argument is the size of the frame.
+#: The prefix of the name of a moving aggregate that collects its frames as lists. Its last argument is the frame's
+#: size.
 GATHERING_PREFIX: Final = "_gather_"
-#: The position of the argument that is a number of rows.
+#: For each function, the index of the argument that is a number of rows.
 _COUNT_ARGUMENTS: Final = {"lag": 1, "lead": 1, "nth_value": 1, "ntile": 0}
 _VALUE_FUNCTIONS: Final = frozenset({"first_value", "last_value", "nth_value"})
 #: The engine searches the whole frame again for each row when these ignore NULLs.
@@ -58,9 +59,10 @@ _WHOLE_PARTITION: Final = Frame("rows", _PARTITION_START, FrameBound("unbounded_
 
 
 def split_windows(relation: Relation, context: StatementContext, *, prefers_streaming: bool) -> Relation:
-    """Return a tree with the same output columns in which such functions are computed in two stages.
+    """Rewrite the window functions that the engine cannot compute correctly into two stages. The output columns stay
+    the same.
 
-    With ``prefers_streaming`` an evaluator is used only for functions that have no streaming form.
+    With ``prefers_streaming``, an evaluator is used only for functions that have no streaming form.
     """
 
     def is_split(item: Item) -> bool:
@@ -86,7 +88,7 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
 
 
 def can_stream(window: Window) -> bool:
-    """Return whether a function that is split off, or its evaluator, has a form that does not hold all rows."""
+    """Return True if a two-stage window function has an alternative form that does not hold all rows in memory."""
     function = window.function.removeprefix(EVALUATOR_PREFIX)
     if window.frame is not None and window.frame.end.kind == "unbounded_following":
         return False
@@ -94,7 +96,9 @@ def can_stream(window: Window) -> bool:
 
 
 def _is_moving_aggregate(window: Window) -> bool:
-    """Return whether rows leave the frame of an aggregate from which the engine cannot remove them exactly."""
+    """Return True if the window is an aggregate over a sliding frame whose departing rows the engine cannot subtract
+    exactly.
+    """
     if window.frame is None or window.frame.start.kind == "unbounded_preceding":
         return False
     if window.function not in FLOAT_AGGREGATES:
@@ -106,7 +110,9 @@ def _is_moving_aggregate(window: Window) -> bool:
 
 
 def _moving_arguments(window: Window) -> list[Expression]:
-    """Return the arguments of a moving aggregate as ``aggregate_frames`` takes them: NULL where the FILTER fails."""
+    """Return a moving aggregate's arguments in the form that ``aggregate_frames`` takes: NULL where the FILTER is not
+    true.
+    """
     arguments = list(window.arguments)
     if window.function in FLOAT_AGGREGATES:
         arguments = [one if one.type == DOUBLE else Cast(one, DOUBLE, is_implicit=True) for one in arguments]
@@ -116,7 +122,9 @@ def _moving_arguments(window: Window) -> list[Expression]:
 
 
 def _engine_takes_arguments(window: Window, context: StatementContext) -> bool:
-    """Return whether the arguments after the value are constants with which the engine's function is right."""
+    """Return True if the engine's built-in window function can be used: the offset and default are constants, and the
+    offset is valid.
+    """
     position = _COUNT_ARGUMENTS.get(window.function)
     if position is None or len(window.arguments) <= position:
         return True
@@ -134,6 +142,9 @@ def _engine_takes_arguments(window: Window, context: StatementContext) -> bool:
 def _two_stages(
     relation: WindowCalculation, split: set[int], ids: Iterator[int], *, gathers_frames: bool
 ) -> WindowCalculation:
+    """Split a window operator in two: the first numbers rows and measures frames, and the second computes the items in
+    ``split``.
+    """
     first = [item for item in relation.items if item.id not in split]
     second: list[Item] = []
     measures: dict[bytes, Column] = {}
@@ -177,7 +188,7 @@ def _two_stages(
 
 
 def _sortable(key: Expression) -> Expression:
-    """Return what a partition key is sorted by, so that both stages tell the same partitions apart."""
+    """Return the sort key for a partition key, so that both stages distinguish the same partitions."""
     if key.type.kind not in SORTED_BY:
         return key
     function, result = SORTED_BY[key.type.kind]

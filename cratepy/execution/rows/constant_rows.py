@@ -1,7 +1,4 @@
-"""Answers a SELECT of literals and parameters without FROM, as ``SELECT 1``, where it arrives.
-
-In: a query's plan or its relation. Out: its one row as SQL values, or None.
-"""
+"""Answers a SELECT of literals and parameters without FROM, such as ``SELECT 1``, inline and without the engine."""
 
 from __future__ import annotations
 
@@ -19,7 +16,9 @@ from cratepy.model.relations import Project, Relation, Values
 
 
 def is_constant_query(plan: Plan) -> bool:
-    """Whether it is a SELECT of literals and parameters without FROM (``SELECT 1``, the usual ping)."""
+    """Return True if the plan is a SELECT of literals and parameters without FROM, such as the common ping ``SELECT
+    1``.
+    """
     return (
         type(plan) is QueryPlan
         and len(plan.phases) == 1
@@ -30,9 +29,10 @@ def is_constant_query(plan: Plan) -> bool:
 
 
 def constant_row(relation: Relation, context: StatementContext) -> tuple[Any, ...] | None:
-    """The one row of a SELECT of literals and parameters without FROM; None for any other.
+    """Evaluate a SELECT of literals and parameters without FROM, and return its row. Return None if this fast path does
+    not apply.
 
-    Raises what a cast of a value fails with.
+    Raise the error of a cast that fails.
     """
     if type(relation) is not Project or not _is_row_of_constants(relation):
         return None
@@ -44,7 +44,7 @@ def constant_row(relation: Relation, context: StatementContext) -> tuple[Any, ..
     except TooLargeForEventLoop:
         return None
     if len(row) > len(context.parameters) > 0 and sum(map(value_bytes, row)) > limits.INLINE_VALUE_BYTES:
-        return None  # A large parameter is selected several times; the general path checks the size of the row.
+        return None  # A large parameter is selected repeatedly; the general path checks row size.
     return tuple(
         [
             value if is_plain(value, expression.type.kind) else as_given_back([value], expression.type)[0]

@@ -1,8 +1,10 @@
-"""Runs a query's operators over a few rows in Python: the engine takes milliseconds to start, a row takes microseconds here.
+"""Runs a query's operators over a few rows in Python. The engine takes milliseconds to start, and a row takes
+microseconds here.
 
-In: a relation and what its only leaf gave. Out: rows as SQL values, or None: there are too many rows, or an operator that
-only the engine has. Reads by key and by an exact index, rare words and what monitors ask of system tables are of this kind;
-a node that is asked nothing else never loads the engine. Both give the same: a test runs every operator in either.
+It handles relations with a single leaf, and declines if there are too many rows or an operator needs the engine. It
+serves key lookups, exact index lookups, searches for rare words, and monitoring queries on system tables; a node that
+gets nothing else never loads the engine. Both executors return the same results, and a test runs every operator in
+each.
 """
 
 from __future__ import annotations
@@ -50,11 +52,12 @@ from cratepy.records import dataclass
 Row = tuple[Any, ...]
 Rows = list[Row]
 
-#: Values computed at most, rows times expressions: some milliseconds' worth, and all of the engine's start.
+#: The most values (rows times expressions) to evaluate here. They take a few milliseconds, as long as starting the
+#: engine.
 VALUES_MAX: Final = 256
-#: A large expression counts as one value for every so many of its nodes.
+#: A large expression counts as one value per this many nodes.
 _NODES_PER_VALUE: Final = 32
-#: Kinds whose SQL values sort in Python as the engine sorts them.
+#: Kinds whose SQL values sort the same way in Python as in the engine.
 _SORTED_KINDS: Final = frozenset(
     {
         "byte", "smallint", "integer", "bigint", "boolean", "text", "date",
@@ -65,13 +68,13 @@ _SORTED_KINDS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class RowInput:
-    """Rows of SQL values for a leaf, as a read by key gives them."""
+    """A leaf's input as tuples of SQL values, as a key lookup returns them."""
 
     columns: tuple[OutputColumn, ...]
     rows: Rows
 
     def for_engine(self) -> FragmentInput:
-        """The same as batches."""
+        """Convert the rows to an input for the engine."""
         return FragmentInput(self.columns, [[batch_of_rows(self.rows, self.columns)]])
 
 
@@ -79,7 +82,7 @@ Input = FragmentInput | RowInput
 
 
 class _Declined(Exception):
-    """The engine has to do it, or to say what is wrong with it."""
+    """The row executor cannot handle this case. The engine must run it or report the error."""
 
 
 def few_rows(
@@ -89,7 +92,11 @@ def few_rows(
     *,
     values_max: int = VALUES_MAX,
 ) -> Rows | None:
-    """The answer, if it is cheap to make here: no more than so many values. Raises what an expression fails with."""
+    """Run the relation in Python and return its rows, or None if it needs the engine or more than ``values_max``
+    evaluated values.
+
+    Raise the error of an expression that fails.
+    """
     if len(inputs) != 1 or not is_open(AccessPath.FEW_ROWS, context.settings):
         return None
     (given,) = inputs
@@ -109,11 +116,13 @@ def few_rows(
         return None
 
 
-# --- what it costs ---------------------------------------------------------------------------------------------------
+# --- cost estimation ---
 
 
 def _cost(relation: Relation, given_rows: int) -> tuple[float, int]:
-    """How many values are computed, and how many rows come out at most; infinitely many if this is the engine's."""
+    """Return the number of values that the relation evaluates (infinite if it needs the engine) and an upper bound on
+    its rows.
+    """
     match relation:
         case Scan() | KeyRead() | SystemScan():
             return (0 if relation.filter is None else _price([relation.filter], given_rows)), given_rows
@@ -137,7 +146,10 @@ def _cost(relation: Relation, given_rows: int) -> tuple[float, int]:
 
 
 def _price(expressions: Sequence[Expression], rows: int) -> float:
-    """How many values the expressions have in so many rows; infinitely many if one is the engine's, also in none."""
+    """Return the cost in values of evaluating the expressions for ``rows`` rows.
+
+    It is infinite if one needs the engine, even for no rows.
+    """
     if any(_is_refused(expression) for expression in expressions):
         return math.inf
     nodes = sum(1 for expression in expressions for _ in subexpressions(expression))
@@ -145,6 +157,7 @@ def _price(expressions: Sequence[Expression], rows: int) -> float:
 
 
 def _is_refused(expression: Expression) -> bool:
+    """Return True if the expression has an outer column, an aggregate, a window or a non-deterministic call."""
     for part in subexpressions(expression):
         match part:
             case OuterColumn() | Aggregate() | Window():
@@ -159,7 +172,9 @@ def _is_sortable(keys: Sequence[SortKey]) -> bool:
 
 
 def _is_total(expression: Expression) -> bool:
-    """``count(*)``, and the sum of 64-bit counts."""
+    """Return True if the aggregate is ``count(*)`` or an unfiltered sum of a bigint column, as used to combine partial
+    counts.
+    """
     match expression:
         case Aggregate(function="count", arguments=(), filter=None):
             return True
@@ -170,7 +185,7 @@ def _is_total(expression: Expression) -> bool:
 
 
 def _needs_rows(relation: Relation) -> bool:
-    """Whether more is wanted of the leaf than the number of its rows."""
+    """Return True if the relation needs the values of its leaf's rows, not just their number."""
     match relation:
         case Project() | Limit():
             return _needs_rows(relation.child)
@@ -181,10 +196,11 @@ def _needs_rows(relation: Relation) -> bool:
             return True
 
 
-# --- the operators ---------------------------------------------------------------------------------------------------
+# --- operators ---
 
 
 def _answer(relation: Relation, given: Input, context: StatementContext) -> Rows:
+    """Execute the relation over the input's rows. Raise _Declined if it needs the engine."""
     match relation:
         case Scan() | KeyRead() | SystemScan():
             rows = _rows_of(given)
@@ -214,12 +230,13 @@ def _rows_of(given: Input) -> Rows:
 
 
 def rows_of_batch(batch: pa.RecordBatch, columns: Sequence[OutputColumn]) -> Iterable[Row]:
-    """The rows of a batch that has these columns, as SQL values."""
+    """Convert a batch with these columns to tuples of SQL values."""
     values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(columns)]
     return zip(*values, strict=True) if values else [()] * batch.num_rows
 
 
 def _named(rows: Rows, columns: Sequence[OutputColumn]) -> Iterator[dict[int, Any]]:
+    """Yield each row as a dict from column id to value."""
     ids = [column.id for column in columns]
     return (dict(zip(ids, row, strict=True)) for row in rows)
 
@@ -233,7 +250,7 @@ def _projected(rows: Rows, items: Sequence[Item], columns: Sequence[OutputColumn
     places = {column.id: i for i, column in enumerate(columns)}
     picked = [places[item.expression.id] for item in items if isinstance(item.expression, Column)]
     if len(picked) > len(columns):
-        # A value that is selected many times is one object here, but many texts in the reply.
+        # A value that is selected many times is one object here, but many strings in the reply.
         check_result("the select list", 0, work_bytes=sum(value_bytes(row[place]) for row in rows for place in picked))
     if len(picked) == len(items):
         return [tuple([row[place] for place in picked]) for row in rows]
@@ -247,7 +264,7 @@ def _projected(rows: Rows, items: Sequence[Item], columns: Sequence[OutputColumn
 
 
 def _sorted(rows: Rows, sort: Sort) -> Rows:
-    """Rows that are alike stay in their order."""
+    """Sort the rows by the operator's keys. The sort is stable."""
     places = {column.id: i for i, column in enumerate(output_columns(sort))}
     for key in reversed(sort.keys):
         assert isinstance(key.expression, Column)
@@ -261,6 +278,7 @@ def _sorted(rows: Rows, sort: Sort) -> Rows:
 
 
 def _wanted(limit: Limit, context: StatementContext) -> slice:
+    """Evaluate LIMIT and OFFSET as a slice. Raise _Declined if one is negative."""
     given = [expression for expression in (limit.offset, limit.count) if expression is not None]
     values = iter(constant_values(given, context))
     first = 0 if limit.offset is None else next(values) or 0
@@ -271,6 +289,7 @@ def _wanted(limit: Limit, context: StatementContext) -> slice:
 
 
 def _totals(aggregation: Aggregation, given: Input, context: StatementContext) -> Row:
+    """Compute the single row of an ungrouped aggregation of counts and sums. Raise _Declined if a sum overflows."""
     if isinstance(given, FragmentInput) and not _needs_rows(aggregation):
         return tuple([given.row_count] * len(aggregation.aggregates))
     rows = _answer(aggregation.child, given, context)
@@ -293,14 +312,20 @@ def _totals(aggregation: Aggregation, given: Input, context: StatementContext) -
 
 
 def as_given_back(values: list[Any], data_type: DataType) -> list[Any]:
-    """Computed values as a column of the type gives them back: floats and numerics have its digits. Raises RowOverflow."""
+    """Return computed values as a column of the type would return them, with floats and numerics rounded to its
+    precision.
+
+    Raise RowOverflow if a value is out of range.
+    """
     if all(is_plain(value, data_type.kind) for value in values):
         return values
     return from_arrow(encoded(values, data_type), data_type)
 
 
 def is_plain(value: Any, kind: str) -> bool:
-    """Whether the value surely is one that a column of the kind would give back as it is."""
+    """Return True if a column of this kind would certainly return the value unchanged, so that it needs
+    no conversion.
+    """
     if type(value) is int:
         bounds = INTEGER_RANGES.get(kind)
         return bounds is not None and bounds[0] <= value <= bounds[1]

@@ -1,7 +1,8 @@
-"""Makes rows of the arrays that a statement brings, as in ``INSERT … SELECT * FROM unnest($1, $2)``, without starting the engine.
+"""Turns a statement's array parameters into rows without starting the engine, as in ``INSERT … SELECT * FROM unnest($1,
+$2)``.
 
-In: a query's relation. Out: its rows as batches, or None: it computes something, or the engine has to tell what is wrong. Programs
-that write many rows send them so, an array for each column.
+Programs that write many rows send them this way, with one array per column. If the query computes anything, or an error
+has to be reported, the engine runs it instead.
 """
 
 from __future__ import annotations
@@ -22,23 +23,29 @@ from cratepy.model.relations import Item, Project, ProjectSet, Relation, TableFu
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
 
-#: Rows of a batch, as the engine gives them.
+#: The number of rows per batch, the same as the engine's.
 BATCH_ROWS: Final = 8_192
 
 
 @dataclass(frozen=True, slots=True)
 class UnnestedArrays:
-    """The columns of a relation: the array whose elements each has, and the type that they get."""
+    """A relation that only unnests constant arrays.
+
+    ``columns`` has each output column's array expression and element type.
+    """
 
     relation: Relation
     columns: tuple[tuple[Expression, DataType], ...]
 
     def lengths(self, context: StatementContext) -> list[int]:
-        """How many elements each column has."""
+        """Return the length of each column's array."""
         return [_length(argument, context) for argument, _ in self.columns]
 
     def batches(self, context: StatementContext) -> list[pa.RecordBatch] | None:
-        """The rows, some ten nanoseconds a value. None: the engine tells why not."""
+        """Return the rows as batches, at a few tens of nanoseconds per value.
+
+        Return None on an error, which the engine must then report.
+        """
         arrays = self.arrays(context, at_rest=False)
         if arrays is None:
             return None
@@ -46,7 +53,10 @@ class UnnestedArrays:
         return [batch.slice(first, BATCH_ROWS) for first in range(0, batch.num_rows, BATCH_ROWS)]
 
     def arrays(self, context: StatementContext, *, at_rest: bool) -> list[pa.Array] | None:
-        """The rows as columns of one length; None: as of :meth:`batches`."""
+        """Return the columns as Arrow arrays, padded with NULLs to the same length.
+
+        Return None on an error, as :meth:`batches` does.
+        """
         rows = max(self.lengths(context))
         try:
             lists = [_elements(argument, context) for argument, _ in self.columns]
@@ -63,7 +73,9 @@ class UnnestedArrays:
 
 
 def unnested_arrays(relation: Relation, context: StatementContext) -> UnnestedArrays | None:
-    """What a relation is that gives the elements of constant arrays as they are; None for any other."""
+    """Return the relation as UnnestedArrays if it only outputs the unchanged elements of constant
+    arrays, or else None.
+    """
     items: tuple[Item, ...] | None = None
     source = relation
     if isinstance(source, Project):
@@ -84,12 +96,14 @@ def unnested_arrays(relation: Relation, context: StatementContext) -> UnnestedAr
         columns.append((arguments[column.id], item.expression.type))
         unused.discard(column.id)
     if unused:
-        return None  # the longest array counts, and an error of any
+        return None  # an unselected array still affects the row count, and may raise
     return UnnestedArrays(relation, tuple(columns))
 
 
 def _arguments(relation: Relation) -> dict[int, Expression] | None:
-    """The arrays by the id of the column that each becomes."""
+    """Return the unnested array expressions by output column id, or None unless the relation only unnests constant
+    arrays.
+    """
     match relation:
         case TableFunction(function="unnest", with_ordinality=False):
             found = {column.id: argument for column, argument in zip(relation.columns, relation.arguments, strict=True)}
@@ -107,7 +121,7 @@ def _arguments(relation: Relation) -> dict[int, Expression] | None:
 
 
 def _is_plain_array(expression: Expression) -> bool:
-    """Whether it is a literal or parameter, cast or not, with one dimension."""
+    """Return True if the expression is a one-dimensional array literal or parameter, possibly cast."""
     element = expression.type.element
     while isinstance(expression, Cast):
         expression = expression.argument
@@ -115,7 +129,7 @@ def _is_plain_array(expression: Expression) -> bool:
 
 
 def _holds(wider: DataType, narrower: DataType) -> bool:
-    """Whether the type has all values of the other, and they are the same in it."""
+    """Return True if ``wider`` is the same type as ``narrower``, or an integer type that includes its range."""
     if wider == narrower:
         return True
     if not wider.is_integer or not narrower.is_integer:
@@ -125,6 +139,7 @@ def _holds(wider: DataType, narrower: DataType) -> bool:
 
 
 def _elements(argument: Expression, context: StatementContext) -> list[Any]:
+    """Evaluate an array argument, skipping lossless casts. NULL gives an empty list."""
     while isinstance(argument, Cast) and _is_array_held(argument):
         argument = argument.argument
     values: list[Any] | None = value_of(argument, NO_COLUMNS, context)
@@ -132,6 +147,7 @@ def _elements(argument: Expression, context: StatementContext) -> list[Any]:
 
 
 def _is_array_held(cast: Cast) -> bool:
+    """Return True if an array cast leaves every element unchanged."""
     wider, narrower = cast.type.element, cast.argument.type.element
     return wider is not None and narrower is not None and _holds(wider, narrower)
 

@@ -1,6 +1,6 @@
-"""Rows of sys.allocations: where each copy of a shard is, and why it is not where it could be.
+"""Provides sys.allocations: where each shard copy is, and why it is unassigned or not where it should be.
 
-In: the cluster state. Out: rows. The reasons are those that allocation itself asks for (:mod:`cratepy.cluster.deciders`).
+The explanations come from the same deciders that allocation uses (:mod:`cratepy.cluster.deciders`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _Explained = tuple[str | None, list[dict[str, Any]] | None]
 
 
 def allocations(view: SystemView) -> Iterator[Row]:
-    """One row per copy, whether a node has it or not."""
+    """Yield a sys.allocations row for each shard copy, assigned or not."""
     state = view.state
     deciders = Deciders(state, shard_counts(state))
     for definition in entries_with_shards(state):
@@ -52,7 +52,10 @@ def _row(
 
 
 def _started(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> _Explained:
-    """Of a copy that a node has: whether it moves, or should and cannot."""
+    """Explain whether an assigned shard copy is moving, or should move and cannot.
+
+    Return the explanation and the per-node decisions.
+    """
     if copy.replaces:
         return "it takes the place of a copy on another node when it is complete", None
     if copy.state != "started":
@@ -70,15 +73,14 @@ def _started(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place:
 
 
 def _missing(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> _Explained:
-    """Of a copy that no node has."""
+    """Explain why a shard copy is unassigned. Return the explanation and the per-node decisions."""
     if copy.failed_attempts >= place.retries_max:
         return (
-            f"it could not be opened, {copy.failed_attempts} times in a row: {copy.reason}. ALTER CLUSTER REROUTE RETRY FAILED "
-            f"tries again{_describe_promotion(state, routing) if copy.is_primary else ''}",
+            f"it could not be opened, {copy.failed_attempts} times in a row: {copy.reason}. ALTER CLUSTER REROUTE RETRY FAILED tries again{_describe_promotion(state, routing) if copy.is_primary else ''}",
             None,
         )
     if copy.is_primary and routing.in_sync:
-        # No node without its data may have it, whatever the settings say.
+        # Only a node with its data can take this primary, whatever the settings say.
         home = state.nodes.get(copy.last_node_id or "")
         reasons = ["the only node whose disk holds this copy", *([] if home else ["the node is not in the cluster"])]
         decision = {"node_id": copy.last_node_id, "node_name": home and home.name, "explanations": reasons}
@@ -97,7 +99,9 @@ def _missing(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place:
 
 
 def _describe_promotion(state: ClusterState, routing: ShardRouting) -> str:
-    """Return a sentence on how to promote an outdated copy of the shard; empty if no node is known to have one."""
+    """Return a sentence that explains how to promote a stale copy of the shard, or an empty string if no node is known
+    to have one.
+    """
     holders = (
         state.nodes.get(copy.node_id or copy.last_node_id or "")
         for copy in routing.copies[1:]
@@ -113,6 +117,7 @@ def _describe_promotion(state: ClusterState, routing: ShardRouting) -> str:
 
 
 def _decisions(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> list[dict[str, Any]]:
+    """Return, for each other data node, the deciders' reasons against allocating the shard copy there."""
     moving = copy if copy.node_id is not None else None
     return [
         {

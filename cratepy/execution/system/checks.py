@@ -1,9 +1,9 @@
-"""Rows of sys.checks and sys.node_checks: what an operator should change, computed from the real state.
+"""Provides sys.checks and sys.node_checks: problems that an operator should fix, computed from the cluster state and
+the node's disk.
 
-In: the cluster state, a node's disk and the directories on it. Out: rows. Ids, severities and words are CrateDB's where it
-has the check (docs: sql/system "Cluster checks", "Node checks"); ours have ids from 101. A check of CrateDB's that nothing
-here can fail is not listed: tables of older versions (3), the gateway's settings (node checks 1
-to 3). Neither table needs a master: each node answers from the last state it knows.
+Ids, severities and wording are CrateDB's where it has the check (docs: sql/system "Cluster checks", "Node checks");
+ours have ids from 101. CrateDB's checks that cannot fail here are omitted: tables of older versions (3) and the gateway
+settings (node checks 1 to 3). Neither table needs a master: each node answers from the last state it knows.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from cratepy.model.watermarks import levels_reached
 from cratepy.records import dataclass
 
 LOW, MEDIUM, HIGH = 1, 2, 3
-#: Voting nodes above this make every publication slower without adding safety that anyone needs.
+#: More voting nodes than this slow down every publication without adding useful safety.
 VOTERS_RECOMMENDED_MAX: Final = 9
-#: Each partition has shards of its own: many small ones are slower than few.
+#: Each partition has its own shards, and many small shards are slower than a few large ones.
 PARTITIONS_RECOMMENDED_MAX: Final = 1_000
 #: The node attribute that names a zone.
 ZONE: Final = "zone"
-#: The share of ``cluster.max_shards_per_node`` at which a node is said to be nearly full.
+#: The fraction of ``cluster.max_shards_per_node`` at which a node is reported as nearly full.
 SHARDS_WARNING_SHARE: Final = 0.9
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One row of sys.checks."""
+    """One row of sys.checks or sys.node_checks."""
 
     id: int
     severity: int
@@ -42,7 +42,7 @@ class Check:
 
 
 def cluster_checks(state: ClusterState) -> tuple[Check, ...]:
-    """All checks that follow from a cluster state."""
+    """Run all checks that depend only on the cluster state."""
     return (
         _partitions(state),
         _odd_voters(state),
@@ -59,10 +59,7 @@ def _partitions(state: ClusterState) -> Check:
         for table in state.tables.values()
         if table.definition.partition is not None
     )
-    text = (
-        f"The total number of partitions of one or more partitioned tables should not be greater than {PARTITIONS_RECOMMENDED_MAX}. "
-        "A large amount of shards can significantly reduce performance."
-    )
+    text = f"The total number of partitions of one or more partitioned tables should not be greater than {PARTITIONS_RECOMMENDED_MAX}. A large amount of shards can significantly reduce performance."
     return Check(2, MEDIUM, text, max(counts.values(), default=0) <= PARTITIONS_RECOMMENDED_MAX)
 
 
@@ -78,25 +75,19 @@ def _odd_voters(state: ClusterState) -> Check:
 
 def _few_voters(state: ClusterState) -> Check:
     voters = len(_voters(state))
-    text = (
-        f"The number of voting nodes ({voters}) should not be above {VOTERS_RECOMMENDED_MAX}: more make every change slower and "
-        "nothing safer. Set [node.master] to false on further nodes."
-    )
+    text = f"The number of voting nodes ({voters}) should not be above {VOTERS_RECOMMENDED_MAX}: more make every change slower and nothing safer. Set [node.master] to false on further nodes."
     return Check(102, LOW, text, voters <= VOTERS_RECOMMENDED_MAX)
 
 
 def _spare_voters(state: ClusterState) -> Check:
-    """A cluster of several nodes should survive the loss of any of them; with one or two voters it does not."""
+    """Check that a cluster of several nodes has at least three voters, so that it survives the loss of any node."""
     voters, nodes = len(_voters(state)), len(state.nodes)
-    text = (
-        f"A cluster of several nodes ({nodes}) should have at least 3 voting nodes, to take changes when one is lost; it has "
-        f"{voters}. Add master-eligible nodes."
-    )
+    text = f"A cluster of several nodes ({nodes}) should have at least 3 voting nodes, to take changes when one is lost; it has {voters}. Add master-eligible nodes."
     return Check(103, HIGH, text, nodes < 2 or voters >= 3)
 
 
 def _zones(state: ClusterState) -> Check:
-    """Zones are asked about once a node names one."""
+    """Check that, if any node has a zone, all do, and that a majority of voters survives the loss of any zone."""
     named = [node for node in state.nodes.values() if node.attributes.get(ZONE)]
     problem = _zone_problem(state, named) if named else ""
     text = (
@@ -106,14 +97,15 @@ def _zones(state: ClusterState) -> Check:
 
 
 def _zone_problem(state: ClusterState, named: list[NodeInfo]) -> str:
+    """Describe what is wrong with the nodes' zones, or return an empty string if nothing is."""
     without = sorted(node.name for node in state.nodes.values() if not node.attributes.get(ZONE))
     if without:
-        return f"No zone has: {', '.join(without)}."
+        return f"Nodes without a zone: {', '.join(without)}."
     voters = _voters(state)
     members = Counter(node.attributes[ZONE] for node in named if node.id in voters)
-    # Of a single voter every zone is a majority: that is what check 103 says.
+    # With a single voter, losing its zone always loses the majority. Check 103 reports that.
     fatal = sorted(zone for zone, count in members.items() if 2 * (len(voters) - count) <= len(voters))
-    return f"Without zone {', '.join(fatal)} there is none." if fatal and len(state.nodes) > 1 else ""
+    return f"Losing zone {', '.join(fatal)} leaves no majority." if fatal and len(state.nodes) > 1 else ""
 
 
 def _one_version(state: ClusterState) -> Check:
@@ -132,7 +124,7 @@ def _checks(view: SystemView) -> Iterator[Row]:
         }
 
 
-# --- of a node -------------------------------------------------------------------------------------------------------
+# --- node checks ---
 
 
 def node_checks(
@@ -145,7 +137,7 @@ def node_checks(
     dangling: int,
     reserved: int,
 ) -> tuple[Check, ...]:
-    """All checks of one node: of its disk (bytes), its shards, and what lies around."""
+    """Run all checks of one node: its disk (sizes in bytes), its shard count and its dangling directories."""
     return (
         *_watermarks(state, total=disk_total, free=disk_free),
         _shards(state, node_id),
@@ -179,10 +171,7 @@ def _shards(state: ClusterState, node_id: str) -> Check:
         for routing in table.routing
         for copy in routing.copies
     )
-    text = (
-        "The amount of shards on the node reached 90 % of the limit of the cluster setting `cluster.max_shards_per_node`. Creating "
-        "new tables or partitions which would push the number of shards beyond 100 % of the limit will be rejected."
-    )
+    text = "The amount of shards on the node reached 90 % of the limit of the cluster setting `cluster.max_shards_per_node`. Creating new tables or partitions which would push the number of shards beyond 100 % of the limit will be rejected."
     return Check(8, MEDIUM, text, copies < SHARDS_WARNING_SHARE * allowed)
 
 
@@ -194,18 +183,13 @@ def _disk_works(problem: str | None) -> Check:
 
 
 def _dangling(count: int) -> Check:
-    text = (
-        f"Directories of tables that do not exist take space on the node: {count}. `ALTER CLUSTER GC DANGLING ARTIFACTS` deletes "
-        "those of tables that this cluster has dropped."
-    )
+    text = f"Directories of tables that do not exist take space on the node: {count}. `ALTER CLUSTER GC DANGLING ARTIFACTS` deletes those of tables that this cluster has dropped."
     return Check(102, LOW, text, count == 0)
 
 
 def _reserve(reserved: int) -> Check:
-    text = (
-        "The disk should have the space that is reserved for the cluster state; without it tables cannot be dropped when the disk "
-        "is full. Free some space, and it is taken again."
-    )
+    """Check that the disk space reserved for the cluster state is still held."""
+    text = "The disk should have the space that is reserved for the cluster state; without it tables cannot be dropped when the disk is full. Free some space, and it is taken again."
     return Check(103, HIGH, text, reserved >= limits.STATE_LOG_RESERVE_BYTES // 2)
 
 
@@ -215,7 +199,7 @@ def _node_checks(view: SystemView) -> Iterable[Row]:
     checks = node_checks(
         view.state,
         node_id=local.node_id,
-        disk_total=usage.used + usage.free,  # what is kept for root is in neither, as in df's percentage
+        disk_total=usage.used + usage.free,  # excludes the space reserved for root, as df does
         disk_free=usage.free,
         problem=local.disk_problem(),
         dangling=len(local.dangling_tables()),

@@ -1,4 +1,7 @@
-"""Rows of information_schema about servers, user mappings and foreign tables. Passwords are shown to nobody."""
+"""Provides the information_schema tables for foreign servers, user mappings and foreign tables.
+
+Passwords are never shown.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,9 @@ from cratepy.model.names import CATALOG_NAME
 
 
 def _row(known: CatalogObject) -> Row:
-    """With the columns of all these tables."""
+    """Return the row for a foreign server, foreign table or user mapping, with the columns of all the tables that list
+    it.
+    """
     row = dict.fromkeys(
         ("foreign_server_catalog", "foreign_table_catalog", "foreign_data_wrapper_catalog"), CATALOG_NAME
     )
@@ -37,6 +42,7 @@ def _objects(kind: type[Any], view: SystemView) -> Iterator[Row]:
 
 
 def _options(kind: type[Any], view: SystemView) -> Iterator[Row]:
+    """Yield a row for each option of each catalog object of this class, hiding passwords."""
     for known in view.state.defined(kind):
         for name, value in known.options.items():
             yield {**_row(known), "option_name": name, "option_value": None if name == "password" else masked(value)}

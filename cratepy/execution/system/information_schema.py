@@ -1,7 +1,7 @@
-"""Rows of information_schema, from the cluster state.
+"""Provides the information_schema tables from the cluster state.
 
-Spellings and oddities are CrateDB's: primary-key columns appear as NOT NULL checks in table_constraints, parts of object
-columns are columns named ``o['a']``, ``data_type`` of an array is ``integer_array``.
+Spellings and quirks follow CrateDB: primary key columns appear as NOT NULL checks in table_constraints, sub-columns of
+objects are columns named ``o['a']``, and the ``data_type`` of an array is spelled like ``integer_array``.
 """
 
 from __future__ import annotations
@@ -28,24 +28,26 @@ from cratepy.model.system_tables import required_system_columns, system_tables
 from cratepy.model.temporary import is_temporary
 from cratepy.model.types import DataType
 
-#: bits or digits, radix and scale of numbers, as CrateDB reports them.
+#: The precision of numeric types in bits, as CrateDB reports it.
 _NUMERIC_PRECISION: Final = {"byte": 8, "smallint": 16, "integer": 32, "bigint": 64, "real": 24, "double precision": 53}
 
 
 def user_tables(state: ClusterState) -> list[TableDefinition]:
-    """All tables, by name; no partitions."""
+    """Return all tables sorted by name, without their partitions."""
     found = (table.definition for table in state.tables.values() if table.definition.partition is None)
     return sorted(found, key=lambda definition: definition.name)
 
 
 def entries_with_shards(state: ClusterState) -> list[TableDefinition]:
-    """All tables that have shards themselves, and all partitions: by name, then in the order in which they were made."""
+    """Return all unpartitioned tables and all partitions, sorted by name and then by creation order."""
     found = (table.definition for table in state.tables.values() if not table.definition.partitioned_by)
     return sorted(found, key=lambda definition: (definition.name, definition.oid))
 
 
 def schema_names(state: ClusterState) -> list[str]:
-    """All schemas: the fixed ones, those made by hand, those that have a relation."""
+    """Return the sorted names of all schemas: built-in ones, explicitly created ones, and those that
+    contain an object.
+    """
     names = {"blob", "information_schema", "pg_catalog", "sys", DEFAULT_SCHEMA, *state.schemas}
     names.update(table.definition.name.schema for table in state.tables.values())
     names.update(view.name.schema for view in state.views.values())
@@ -58,9 +60,10 @@ def schema_names(state: ClusterState) -> list[str]:
 def flat_columns(
     columns: Iterable[tuple[str, DataType]], *, wraps: bool = True
 ) -> Iterator[tuple[str, tuple[str, ...], DataType]]:
-    """Columns with the parts of objects after them: (printed name, path, type).
+    """Yield (display name, path, type) for each column, followed by the sub-columns of its objects.
 
-    A part in an array of objects is an array (``wraps``), as its subscript is; of user tables CrateDB tells its own type.
+    With ``wraps``, a sub-column inside an array of objects has an array type, as its subscript expression does. For
+    user tables CrateDB reports the sub-column's own type instead.
     """
 
     def parts(name: str, path: tuple[str, ...], data_type: DataType) -> Iterator[tuple[str, tuple[str, ...], DataType]]:
@@ -134,6 +137,7 @@ def _table_partitions(view: SystemView) -> Iterator[Row]:
 
 
 def _plain_table(name: RelationName, table_type: str) -> Row:
+    """Return the information_schema.tables row for a view, foreign table or system table."""
     return {
         "table_catalog": CATALOG_NAME,
         "table_schema": name.schema,
@@ -145,7 +149,7 @@ def _plain_table(name: RelationName, table_type: str) -> Row:
 
 
 def table_settings(given: Mapping[str, Any]) -> dict[str, Any]:
-    """The settings object of a table: CrateDB's defaults with what was given."""
+    """Return a table's nested settings object: CrateDB's defaults, overridden by the ``given`` settings."""
     settings: dict[str, Any] = {
         "blocks": {
             "read_only": False,
@@ -178,7 +182,7 @@ def table_settings(given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def shown_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], ...]:
-    """Of a blob table users see the first two."""
+    """Return the names and types of a table's user-visible columns. A blob table exposes only its first two."""
     return tuple((c.name, c.type) for c in definition.columns[: 2 if definition.name.schema == BLOB_SCHEMA else None])
 
 
@@ -203,6 +207,7 @@ def _columns(view: SystemView) -> Iterator[Row]:
 
 
 def _part_default(definition: TableDefinition | None, path: str) -> str | None:
+    """Return the SQL of the default expression of the sub-column at ``path``, or None."""
     if definition is None:
         return None
     return next((part.sql for part in definition.part_defaults if part.path == path), None)
@@ -256,7 +261,9 @@ def _column_row(
 
 
 def type_name(data_type: DataType) -> str:
-    """The name in ``data_type``: ``varchar(3)`` is ``character varying``, array names end in ``_array``."""
+    """Return a type's name for the ``data_type`` column: ``varchar(3)`` is ``character varying``, and arrays end in
+    ``_array``.
+    """
     if data_type.kind == "text" and data_type.length is not None:
         return "character varying"
     if data_type.kind == "array":
@@ -337,7 +344,7 @@ def _collations(view: SystemView) -> Iterable[Row]:
 
 
 def _routines(view: SystemView) -> Iterator[Row]:
-    """What analyzers are made of, the analyzers, custom ones too, and users' functions."""
+    """Yield a row for each analyzer (including custom ones), tokenizer, filter and user-defined function."""
     kinds = (
         ("ANALYZER", {*BUILTIN_ANALYZERS, *view.state.analyzers}),
         ("CHAR_FILTER", set(CHAR_FILTER_NAMES)),

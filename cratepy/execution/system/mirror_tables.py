@@ -1,4 +1,4 @@
-"""The system tables of resizes, publications and subscriptions."""
+"""Provides the system tables for resizes, publications and subscriptions."""
 
 from __future__ import annotations
 
@@ -41,6 +41,7 @@ def _resizes(view: SystemView) -> Iterator[Row]:
 
 
 def _published(view: SystemView) -> Iterator[tuple[Publication, TableDefinition]]:
+    """Yield each pair of a publication and a table that it publishes."""
     tables = user_tables(view.state)
     for publication in view.state.publications.values():
         yield from ((publication, table) for table in tables if publication.offers(table, view.state.roles))
@@ -79,6 +80,7 @@ def _publication_relations(view: SystemView) -> Iterator[Row]:
 
 
 def _own_subscriptions(view: SystemView) -> list[Subscription]:
+    """Return the subscriptions that the current user owns, or all of them for the superuser."""
     return [one for one in view.state.subscriptions.values() if view.context.user in (SUPERUSER, one.owner)]
 
 
@@ -98,7 +100,9 @@ def _subscriptions(view: SystemView) -> Iterator[Row]:
 
 
 def _subscription_relations(view: SystemView) -> Iterator[Row]:
-    """A row for each table, and one without a table if the subscription as a whole has a problem."""
+    """Yield a pg_subscription_rel row for each subscribed table, and one without a table if the whole subscription has
+    a problem.
+    """
     for subscription in _own_subscriptions(view):
         oid = replication_oid("subscription", subscription.name)
         for table in user_tables(view.state):
@@ -110,7 +114,10 @@ def _subscription_relations(view: SystemView) -> Iterator[Row]:
 
 
 def _state_of(view: SystemView, table: TableDefinition) -> tuple[str, str | None]:
-    """CrateDB's letters: initializing, data is being copied, running, error."""
+    """Return a subscribed table's state and its reason.
+
+    The letters are CrateDB's: i (initializing), d (copying data), r (running), e (error).
+    """
     entries = tables_with_shards(view.state, table.uuid)
     shards = [routing.mirrored for uuid in entries for routing in view.state.tables[uuid].routing]
     begun = [checkpoint for checkpoint in shards if checkpoint is not None]

@@ -1,4 +1,4 @@
-"""Provides sys.object_conflicts: how many values this node has kept in objects without a sub-column for them."""
+"""Provides sys.object_conflicts: how many values this node has stored in objects without a sub-column for them."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Rows of pg_catalog, made from the cluster state so that PostgreSQL's clients can find their way.
+"""Provides the main pg_catalog tables from the cluster state, so that PostgreSQL clients can introspect the schema.
 
-Relations, attributes, indexes and constraints are the user's tables and the
-system tables seen through PostgreSQL's eyes. Tables without a provider exist and are empty.
+User tables and system tables are described as PostgreSQL relations, attributes, indexes and constraints. Tables without
+a provider exist and are empty.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def _pg_database(view: SystemView) -> Iterable[Row]:
 
 
 def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple[tuple[str, DataType], ...]]]:
-    """Everything with columns: (oid, name, relkind, columns)."""
+    """Yield (oid, name, relkind, columns) for every table, view and composite type."""
     for definition in user_tables(view.state):
         yield definition.oid, definition.name, "r", shown_columns(definition)
     for foreign in view.state.defined(ForeignTable):
@@ -209,7 +209,9 @@ def _attribute_row(
 
 
 def type_modifier(data_type: DataType) -> int:
-    """PostgreSQL's typmod: length + 4 of varchar, ``precision << 16 | scale`` + 4 of numeric; -1 is none."""
+    """Return PostgreSQL's typmod: length + 4 for varchar, ``(precision << 16 | scale) + 4`` for numeric, the length for
+    bit, or -1.
+    """
     if data_type.kind in ("text", "character") and data_type.length is not None:
         return data_type.length + 4
     if data_type.kind == "bit" and data_type.length is not None:
@@ -272,7 +274,7 @@ def _pg_index(view: SystemView) -> Iterator[Row]:
 
 def _column_numbers(definition: TableDefinition, names: Iterable[str]) -> list[int]:
     numbers = {column.name: number for number, column in enumerate(definition.columns, start=1)}
-    # A part of an object has the number of its column.
+    # A sub-column has the number of its top-level column.
     return [numbers[name if name in numbers else split_path(name)[0]] for name in names]
 
 
@@ -362,7 +364,10 @@ def _pg_tablespace(view: SystemView) -> Iterable[Row]:
 
 @cache
 def pg_procs() -> tuple[Row, ...]:
-    """One row per function name, with its first signature: there is no oid for every overload."""
+    """Return a pg_proc row for each built-in function name, with its first signature.
+
+    Overloads have no oids of their own.
+    """
     rows: list[Row] = []
     for name, kind, signature in procedures():
         rows.append(

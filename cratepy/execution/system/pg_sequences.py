@@ -1,4 +1,4 @@
-"""Rows of pg_sequence and pg_sequences, and of pg_depend, which ties a sequence to its column."""
+"""Provides pg_sequence, pg_sequences, and pg_depend, which ties a sequence to its column."""
 
 from __future__ import annotations
 

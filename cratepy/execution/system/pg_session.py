@@ -1,6 +1,7 @@
-"""Rows of pg_settings, pg_cursors, pg_prepared_statements and pg_stat_activity: the session that asks, and those beside it.
+"""Provides pg_settings, pg_cursors, pg_prepared_statements and pg_stat_activity.
 
-A module of its own because these are not facts of the cluster: two sessions that ask at the same time are told different things.
+These describe the current session and the node's other sessions rather than the cluster, so two sessions that query
+them at the same time get different rows.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from cratepy.model.types import type_oid
 
 
 def _pg_settings(view: SystemView) -> Iterator[Row]:
-    """The settings of the session that asks, as SHOW ALL gives them."""
+    """Yield a row for each setting of the current session, as SHOW ALL lists them."""
     for definition in SETTINGS:
         given = view.context.settings.get(definition.name, definition.default)
         yield {
@@ -30,7 +31,10 @@ def _pg_settings(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_cursors(view: SystemView) -> Iterator[Row]:
-    """The open cursors of the session that asks, as in PostgreSQL; nobody sees another session's."""
+    """Yield a row for each open cursor of the current session.
+
+    As in PostgreSQL, other sessions' cursors are not visible.
+    """
     for session in view.local.sessions():
         if session.id != view.context.session_id:
             continue
@@ -46,7 +50,7 @@ def _pg_cursors(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_prepared_statements(view: SystemView) -> Iterator[Row]:
-    """What the session has made by PREPARE."""
+    """Yield a row for each statement that the current session created with PREPARE."""
     for session in view.local.sessions():
         for plan in session.prepared if session.id == view.context.session_id else ():
             yield {
@@ -58,7 +62,7 @@ def _pg_prepared_statements(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_stat_activity(view: SystemView) -> Iterator[Row]:
-    """PostgreSQL's clients of this node."""
+    """Yield a row for each PostgreSQL protocol session on this node."""
     for session in view.local.sessions():
         if session.backend_pid > 0:
             yield {

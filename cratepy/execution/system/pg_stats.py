@@ -1,4 +1,4 @@
-"""pg_stats: what this node's planner knows of columns."""
+"""Provides pg_stats: the column statistics that this node's planner has."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _pg_stats(view: SystemView) -> Iterator[Row]:
             shards.setdefault(view.state.tables[shard.table_uuid].definition.name, []).append(shard)
     for table in view.state.tables.values():
         name = table.definition.name
-        # Bounds are values of the table.
+        # Min and max are table data, so they need the privilege to read the table.
         if not table.definition.is_relation or not access.may("DQL", name.schema, name.name):
             continue
         own = shards.get(name, [])

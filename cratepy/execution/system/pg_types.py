@@ -1,4 +1,4 @@
-"""Rows of pg_type, pg_enum and pg_range: the built-in types of ``pg_types.txt``, and those that users have defined."""
+"""Provides pg_type, pg_enum and pg_range, for the built-in types in ``pg_types.txt`` and for user-defined types."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _PREFERRED: Final = frozenset({"bool", "text", "oid", "float8", "timestamptz", "
 
 @cache
 def pg_types() -> tuple[Row, ...]:
-    """The rows of pg_type."""
+    """Return the pg_type rows of the built-in types."""
     rows: list[Row] = []
     for facts_of_type in pg_type_facts():
         row: dict[str, Any] = {
@@ -43,7 +43,7 @@ def pg_types() -> tuple[Row, ...]:
 
 
 def relation_of(composite: DataType) -> int:
-    """The oid under which pg_class and pg_attribute have the attributes."""
+    """Return the oid under which pg_class and pg_attribute list a composite type's attributes."""
     return type_oid(composite) + 2
 
 

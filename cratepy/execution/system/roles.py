@@ -1,7 +1,8 @@
-"""Rows about users, roles and privileges, in CrateDB's tables and in PostgreSQL's; and what of a node its users may see.
+"""Provides CrateDB's and PostgreSQL's tables of users, roles and privileges, and restricts what a user can see of a
+node.
 
-Who has no right to administer the cluster sees in all system tables only relations on which he has a privilege, and only his own
-statements and sessions (:func:`seen_by`).
+A user without the privilege to administer the cluster sees, in all system tables, only the relations on which they have
+a privilege, and only their own statements and sessions (:func:`restrict_to_user`).
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _SUPERUSER: Final = Role(name=SUPERUSER, is_user=True)
 
 
 def seen_by(user: str, local: LocalView) -> LocalView:
-    """What the user may see of a node and its cluster state."""
+    """Return the node's view filtered to the tables, shards, jobs and sessions that the user may see."""
     access = Access(local.state.roles, user)
     state = filter_visible(local.state, access)
     if state is local.state:
@@ -100,7 +101,9 @@ def _enabled_roles(view: SystemView) -> Iterator[Row]:
 
 
 def _applicable_roles(view: SystemView) -> Iterator[Row]:
-    """Those that the user has, and as the superuser's: he may do all that they may."""
+    """Yield a row for each role that the current user has, with that user as grantee, and again with the superuser, who
+    has all privileges.
+    """
     user = view.context.user
     names = Access(view.state.roles, user).roles()[1:]
     for grantee in dict.fromkeys((user, SUPERUSER)):

@@ -1,7 +1,8 @@
-"""Rows of ``sys.repositories``, ``sys.snapshots`` and ``sys.snapshot_restore``.
+"""Provides ``sys.repositories``, ``sys.snapshots`` and ``sys.snapshot_restore``.
 
-Snapshots are read from their repositories each time: other clusters may make some there, too. A user sees only those tables of a
-snapshot that the user may know of. Without DDL on the cluster, a user sees only snapshots that hold such a table.
+Snapshots are read from their repositories on every query, because other clusters may create snapshots there too. A user
+sees only those tables of a snapshot that the user may know of. Without DDL on the cluster, a user sees only snapshots
+that contain such a table.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from cratepy.model.snapshots import RunningSnapshot
 from cratepy.model.state import ShardRouting
 from cratepy.storage.repository.layout import SnapshotHead, SnapshotPart, name_of
 
-#: The biggest first.
+#: Units, largest first.
 _SIZES: Final = {"gb": 1 << 30, "mb": 1 << 20, "kb": 1 << 10, "b": 1}
 _TIMES: Final = {"m": 60_000, "s": 1_000, "ms": 1}
 
@@ -31,7 +32,7 @@ def _repositories(view: SystemView) -> Iterator[Row]:
 
 
 def _setting_text(setting: RepositorySetting, value: object) -> str:
-    """As people write it: ``true``, ``40mb``, ``30s``."""
+    """Format a repository setting's value as a user would write it: ``true``, ``40mb``, ``30s``."""
     if isinstance(value, bool):
         return str(value).lower()
     units = {"size": _SIZES, "time": _TIMES}.get(str(setting.kind))
@@ -65,6 +66,10 @@ def _snapshots(view: SystemView) -> Iterator[Row]:
 
 
 def _complete(repository: str, head: SnapshotHead, access: Access) -> Row:
+    """Return the sys.snapshots row for a snapshot stored in a repository, without the tables that the
+    user may not see.
+    """
+
     def is_seen(name: RelationName) -> bool:
         return access.sees(name.schema, name.name)
 
@@ -92,6 +97,7 @@ def _complete(repository: str, head: SnapshotHead, access: Access) -> Row:
 
 
 def _running(view: SystemView, snapshot: RunningSnapshot) -> Row:
+    """Return the sys.snapshots row for a running or failed snapshot that exists only in the cluster state."""
     tables = view.state.tables
     relations = [tables[uuid].definition.name for uuid in snapshot.relations if uuid in tables]
     has_hidden_tables = any(uuid in view.whole_state.tables and uuid not in tables for uuid in snapshot.relations)
@@ -116,7 +122,7 @@ def _relation(name: RelationName) -> dict[str, Any]:
 
 
 def _index_name(part: SnapshotPart) -> str:
-    """What CrateDB calls the index behind a table or partition."""
+    """Return the name that CrateDB gives to the index of a table or partition."""
     schema = "" if part.name.schema == DEFAULT_SCHEMA else f"{part.name.schema}."
     if part.values is None:
         return f"{schema}{part.name.name}"

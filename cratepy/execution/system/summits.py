@@ -1,6 +1,7 @@
-"""Rows of sys.summits, the sample table of CrateDB's examples: the ten highest of its 1,605 mountains.
+"""Provides sys.summits, the sample table in CrateDB's examples, with the ten highest of its 1,605 mountains.
 
-The figures are those of CrateDB's table (Apache License 2.0), which lists the summits of the Alps with a prominence of 300 m or more.
+The data is from CrateDB's table (Apache License 2.0), which lists the summits of the Alps with a prominence of 300 m or
+more.
 """
 
 from __future__ import annotations

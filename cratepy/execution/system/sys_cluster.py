@@ -1,4 +1,4 @@
-"""Rows of the sys tables that follow from the cluster state alone: cluster, health, allocations, users."""
+"""Provides the sys tables that are derived from the cluster state: cluster, cluster_health, health and allocations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cratepy.model.session_settings import OPERATION_LIMIT
 from cratepy.model.state import ClusterState
 from cratepy.model.table_health import table_health
 
-#: Severity of a health, as in CrateDB.
+#: The severity of each health colour, as in CrateDB.
 SEVERITY: Final = {"GREEN": 1, "YELLOW": 2, "RED": 3}
 _AWARENESS: Final = "cluster.routing.allocation.awareness.attributes"
 _DEFAULTS: Final = {setting.name: setting.default for setting in CLUSTER_SETTINGS.values()}
@@ -37,7 +37,7 @@ def _cluster(view: SystemView) -> Iterable[Row]:
 
 
 def _shown_settings(state: ClusterState) -> dict[str, Any]:
-    """All settings, set ones and defaults, with values of the types that the table has for them."""
+    """Return all cluster settings, including defaults, as the nested object for sys.cluster."""
     given = {**state.settings_persistent, **state.settings_transient}
     loggers = {name: level for name, level in given.items() if name.partition(".")[0] == "logger"}
     plain = {**_DEFAULTS, **{name: value for name, value in given.items() if name not in loggers}}
@@ -47,17 +47,18 @@ def _shown_settings(state: ClusterState) -> dict[str, Any]:
 
 
 def _shown(name: str, value: SettingValue) -> Any:
+    """Convert a setting's value to its form in sys.cluster, adding the unit to times and sizes."""
     known = CLUSTER_SETTINGS.get(name)
     if name == _AWARENESS:
         return str(value).split(",") if value else []
-    # The limit of operations is a size that CrateDB shows as a number.
+    # The operation memory limit is a size that CrateDB shows as a number.
     if known is None or not isinstance(value, int) or isinstance(value, bool) or name == OPERATION_LIMIT:
         return value
     return f"{value}ms" if known.kind == "time" else f"{value}b" if known.kind == "size" else value
 
 
 def nested_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """``{'a.b': 1}`` as ``{'a': {'b': 1}}``."""
+    """Turn dotted setting names into nested dicts: ``{'a.b': 1}`` becomes ``{'a': {'b': 1}}``."""
     nested: dict[str, Any] = {}
     for name, value in sorted(settings.items()):
         *path, last = name.split(".")

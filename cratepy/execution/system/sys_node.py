@@ -1,7 +1,7 @@
-"""Rows of the sys tables that each node gives about itself: node, shards, jobs, operations, sessions.
+"""Provides the sys tables in which each node reports on itself: nodes, shards, segments, jobs, operations and sessions.
 
-Figures of the machine come from psutil. What CrateDB reports about its virtual machine or Lucene and has no counterpart
-here is NULL, except where clients compute with it (``heap`` is this process's memory against what it may have).
+Machine metrics come from psutil. Columns for CrateDB's JVM or Lucene that have no counterpart here are NULL, except
+where clients compute with them: ``heap`` reports this process's memory and the memory available to it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from cratepy.model.partitions import ident_of
 from cratepy.model.state import NodeInfo, ShardCopy, ShardRouting
 from cratepy.storage.shard import Shard
 
-#: Percentiles of sys.jobs_metrics.
+#: The percentiles in sys.jobs_metrics.
 PERCENTILES: Final = (25, 50, 75, 90, 95, 99)
 
 
@@ -37,7 +37,7 @@ def _nodes(view: SystemView) -> Iterator[Row]:
     if node is None:
         return
     if local.speaks_for_all and view.state.master_id is None:
-        # Nobody knows who is still there: the others as they were known last.
+        # Without a master the membership is unknown, so list the other nodes as last seen.
         yield from (_known_node(view, other) for other in view.state.nodes.values() if other.id != node.id)
     process = psutil.Process()
     resident = process.memory_info().rss
@@ -100,7 +100,7 @@ def _nodes(view: SystemView) -> Iterator[Row]:
 
 
 def _known_node(view: SystemView, node: NodeInfo) -> Row:
-    """What the cluster state says of a node."""
+    """Return the sys.nodes columns that the cluster state knows about a node."""
     roles = [role for role, has in (("data", node.is_data), ("master_eligible", node.is_master_eligible)) if has]
     return {
         "id": node.id,
@@ -136,7 +136,7 @@ def _file_systems(local: LocalView) -> dict[str, Any]:
 
 
 def _device(path: str) -> str:
-    """The device that a path is on: that of the longest mount point above it."""
+    """Return the device that holds a path, which is that of the longest mount point above it."""
     above = [part for part in psutil.disk_partitions(all=True) if Path(path).is_relative_to(part.mountpoint)]
     return max(above, key=lambda part: len(part.mountpoint)).device if above else "/"
 
@@ -149,7 +149,10 @@ def _connections(local: LocalView) -> dict[str, Any]:
 
 
 def _shards(view: SystemView) -> Iterator[Row]:
-    """One row per copy assigned to this node; the master also tells of the copies no node has."""
+    """Yield a sys.shards row for each shard copy assigned to this node.
+
+    The master also reports the unassigned copies.
+    """
     local = view.local
     open_shards = {(shard.table_uuid, shard.shard): shard for shard in local.shards()}
     is_master = view.state.master_id == local.node_id
@@ -169,7 +172,7 @@ def _shards(view: SystemView) -> Iterator[Row]:
 
 
 def _received(progress: RecoveryProgress, copy: ShardCopy) -> dict[str, Any]:
-    """Of a copy that got its files from another node."""
+    """Return the ``recovery`` object of sys.shards for a shard copy that was recovered from another node."""
 
     def figures(used: int, reused: int, recovered: int) -> dict[str, Any]:
         percent = 100.0 * min(recovered / (used - reused), 1.0) if used > reused else 100.0
@@ -210,9 +213,10 @@ def _shard_row(view: SystemView, uuid: str, routing: ShardRouting, copy: ShardCo
 
 
 def _shard_figures(shard: Shard) -> dict[str, Any]:
+    """Return the sys.shards columns that come from an open shard's statistics."""
     stats = shard.stats()
     files = sum(segment.files for segment in stats.segments)
-    # Nothing is copied from elsewhere: what is there was there when it was opened, or was written since.
+    # No files came from another node: they existed when the shard was opened, or were written since.
     found = 0 if stats.was_created else stats.size_bytes
     figures: dict[str, Any] = {
         "num_docs": stats.docs,
@@ -258,7 +262,7 @@ def _shard_figures(shard: Shard) -> dict[str, Any]:
             },
         },
     }
-    # The routing still says STARTED until the master has heard of it.
+    # The routing still says STARTED until the master learns of the failure.
     return figures if stats.failure is None else figures | {"state": "FAILED"}
 
 
@@ -279,7 +283,7 @@ def _segments(view: SystemView) -> Iterator[Row]:
                 "num_docs": segment.rows - segment.deleted,
                 "deleted_docs": segment.deleted,
                 "size": segment.size_bytes,
-                # Columns are mapped, not held.
+                # Columns are memory-mapped, not held on the heap.
                 "memory": -1,
                 "committed": segment.is_committed,
                 "primary": shard.is_leading,

@@ -1,7 +1,7 @@
-"""The front door of the system tables: table name + columns wanted → one batch.
+"""The entry point for system tables: returns the requested columns of a table as one batch.
 
-A provider yields one mapping per row (column name → SQL value); what it leaves out is NULL, a table without provider is
-empty. That is slow per row and right for tables of at most some thousand rows; it runs on a worker thread.
+A provider yields one mapping from column name to SQL value per row. Omitted columns are NULL, and a table without a
+provider is empty. This is slow per row but suits tables of up to a few thousand rows. It runs on a worker thread.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
 
 
 class SystemTables:
-    """Rows of system tables, as this node sees them."""
+    """Reads system tables from this node's point of view."""
 
     def __init__(self, *, describe_views: DescribeViews) -> None:
         self._describe_views = describe_views
@@ -73,7 +73,10 @@ class SystemTables:
     def batch(
         self, table: RelationName, columns: Sequence[ScanColumn], context: StatementContext, local: LocalView
     ) -> pa.RecordBatch:
-        """All rows that the user may see, with the columns asked for, as fields ``c<id>``. Cost: linear in the rows of the table."""
+        """Return all rows of a system table that the user may see, with the requested columns as fields ``c<id>``.
+
+        The cost is linear in the table's rows.
+        """
         provider = PROVIDERS.get(table)
 
         def describe_views(visible: ClusterState) -> dict[RelationName, tuple[tuple[str, DataType], ...]]:

@@ -1,4 +1,4 @@
-"""What a provider of system rows may look at."""
+"""Defines the data that a provider of system table rows can read."""
 
 from __future__ import annotations
 
@@ -14,18 +14,19 @@ from cratepy.model.types import DataType
 from cratepy.records import dataclass
 
 Row = Mapping[str, Any]
-#: The columns of every view of a state: compiling a view needs ``sql``, which stands beside ``execution``, so it is injected.
+#: Returns the columns of every view in a cluster state. It is injected, because compiling a view needs ``sql``, which
+#: ``execution`` may not import.
 DescribeViews = Callable[[ClusterState], Mapping[RelationName, tuple[tuple[str, DataType], ...]]]
 
 
 @dataclass(frozen=True, slots=True)
 class SystemView:
-    """The cluster state and this node's own doings, for one statement."""
+    """The cluster state and this node's local state, as one statement may see them."""
 
     local: LocalView
     context: StatementContext
     describe_views: DescribeViews
-    #: With what the user may not see, and with hidden mirrors.
+    #: The unfiltered cluster state, including what the user may not see and the hidden target tables of resizes.
     whole_state: ClusterState = field(default_factory=ClusterState)
 
     @property

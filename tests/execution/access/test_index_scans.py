@@ -1,4 +1,7 @@
-"""Scans over text indexes, on shards that search by brute force: what is asked, and that nothing is lost or doubled."""
+"""Scans over text indexes make the right requests and neither lose nor duplicate rows.
+
+The shards are brute-force fakes.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ Row = tuple[int, str]
 
 
 class BruteShard:
-    """Rows of (id, text) in ``c1`` and ``c2``; a score is how often the word stands in the text, ids break ties."""
+    """A fake shard with rows of (id, text) in ``c1`` and ``c2``.
+
+    The score is the word's frequency in the text, and ids break ties.
+    """
 
     def __init__(self, *texts: str) -> None:
         self.rows: list[Row] = list(enumerate(texts))
@@ -114,12 +120,12 @@ def rows(query: Scan, shard: BruteShard, *parameters: object) -> list[tuple[obje
 SHARD = ("a", "a b", "b b", "c", "a a b", "d")
 
 
-def test_rows_that_match_come_with_their_score() -> None:
+def test_matching_rows_are_returned_with_their_score() -> None:
     query = scan(ID, SCORE, matches=(word(0, "a", is_required=True),))
     assert rows(query, BruteShard(*SHARD)) == [(0, 1.0), (1, 1.0), (4, 2.0)]
 
 
-def test_a_required_match_is_true_and_needs_no_column() -> None:
+def test_a_required_match_is_always_true_and_needs_no_column() -> None:
     query = scan(flag(0), matches=(word(0, "a", is_required=True),))
     shard = BruteShard(*SHARD)
     assert rows(query, shard) == [(True,)] * 3
@@ -127,19 +133,19 @@ def test_a_required_match_is_true_and_needs_no_column() -> None:
     assert shard.requests[0].sources == ()
 
 
-def test_matches_keep_their_columns_when_required_ones_go_first() -> None:
+def test_match_flags_keep_their_columns_when_required_matches_are_reordered() -> None:
     query = scan(ID, flag(0), flag(2), matches=(word(0, "b"), word(1, "a", is_required=True), word(2, "c")))
     assert rows(query, BruteShard(*SHARD)) == [(0, False, False), (1, True, False), (4, True, False)]
 
 
-def test_the_text_may_be_a_parameter_but_not_null() -> None:
+def test_the_query_string_may_be_a_parameter_but_not_null() -> None:
     query = scan(ID, matches=(word(0, Parameter(0, TEXT), is_required=True),))
     assert rows(query, BruteShard(*SHARD), "d") == [(5,)]
     with pytest.raises(BadRequest, match="cannot use NULL as query term in match predicate"):
         rows(query, BruteShard(*SHARD), None)
 
 
-def test_the_best_rows_are_asked_for_and_no_others() -> None:
+def test_a_top_k_scan_requests_only_k_rows() -> None:
     query = scan(ID, SCORE, matches=(word(0, "a", is_required=True),), best=BestRows(count=Parameter(0, BIGINT)))
     shard = BruteShard(*SHARD)
     assert rows(query, shard, 2) == [(4, 2.0), (0, 1.0)]
@@ -148,7 +154,7 @@ def test_the_best_rows_are_asked_for_and_no_others() -> None:
         assert len(rows(query, shard, unusual)) == 3
 
 
-def test_with_ties_all_that_score_like_the_last_are_given() -> None:
+def test_with_ties_returns_all_rows_that_score_like_the_last() -> None:
     texts = ["a a a"] * 3 + ["a a"] * 500 + ["a"] * 2_000
     query = scan(
         ID, SCORE, matches=(word(0, "a", is_required=True),), best=BestRows(count=Literal(5, BIGINT), with_ties=True)
@@ -161,12 +167,12 @@ def test_with_ties_all_that_score_like_the_last_are_given() -> None:
 
 
 def kept(query: Scan, shard: BruteShard) -> list[object]:
-    """Ids of the rows that the filter (one of the flags) keeps."""
+    """Return the ids of the rows that have at least one match flag set."""
     return [row[0] for row in rows(query, shard) if any(row[1:])]
 
 
 @pytest.mark.parametrize("best", [None, BestRows(count=Literal(10, BIGINT))])
-def test_one_of_several_matches_finds_every_row_once(best: BestRows | None) -> None:
+def test_an_or_of_matches_returns_each_row_once(best: BestRows | None) -> None:
     sources = ("_match_0", "_match_1", "_match_2")
     query = scan(
         ID,
@@ -180,7 +186,7 @@ def test_one_of_several_matches_finds_every_row_once(best: BestRows | None) -> N
     assert all(request is not None and request.required == 1 for request in shard.requests)
 
 
-def test_the_best_of_several_matches_are_among_the_best_of_each() -> None:
+def test_the_top_k_of_an_or_of_matches_is_among_the_top_k_of_each_match() -> None:
     query = scan(
         ID,
         flag(0),
@@ -200,14 +206,14 @@ MANY = [f"a{' a' * (i % 7)} {'x' if i % 3 == 0 else 'y'}" for i in range(6_000)]
     [
         (Call("op_like", (TITLE_COLUMN, Literal("%x", TEXT)), BOOLEAN), False),
         (Call("op_=", (Column(1, "id", BIGINT), Literal(0, BIGINT)), BOOLEAN), True),
-        # What fails for some row is for whoever reads all rows.
+        # A filter that fails for some row falls back to reading all matches.
         (
             Call("op_>", (Call("op_/", (Literal(1, BIGINT), Literal(0, BIGINT)), BIGINT), Literal(0, BIGINT)), BOOLEAN),
             True,
         ),
     ],
 )
-def test_the_best_rows_that_pass_a_filter_are_looked_for_among_the_best(
+def test_a_filtered_top_k_search_tries_the_top_rows_before_reading_all_matches(
     condition: Expression, asks_twice: bool
 ) -> None:
     query = scan(
@@ -224,7 +230,7 @@ def test_the_best_rows_that_pass_a_filter_are_looked_for_among_the_best(
     if not asks_twice:
         best = sorted((-float(text.split().count("a")), i) for i, text in enumerate(MANY) if text.endswith("x"))[:10]
         assert {i for _, i in best} <= {row[0] for row in found}
-    # Where few rows match, all of them are read at once.
+    # If few rows match, they are all read in one request.
     shard = BruteShard(*SHARD)
     assert len(rows(query, shard)) == 3
     assert [request.limit for request in shard.requests if request] == [None]
@@ -261,7 +267,7 @@ def both(one: Expression, other: Expression) -> Expression:
         (both(Call("op_<", (Column(1, "id", BIGINT), Literal(0, BIGINT)), BOOLEAN), eq("rare")), ["rare"]),
     ],
 )
-def test_a_selective_filter_asks_the_exact_index(condition: Expression, expected: list[str]) -> None:
+def test_a_selective_filter_uses_the_exact_index(condition: Expression, expected: list[str]) -> None:
     shard = BruteShard(*LARGE)
     query = scan(TITLE, ID, filter=condition, exact_indexes=(("c2", "c9"),))
     found = {row[0] for row in rows(query, shard)}
@@ -285,7 +291,7 @@ def test_a_selective_filter_asks_the_exact_index(condition: Expression, expected
         InList(TITLE_COLUMN, tuple(Literal(str(i), TEXT) for i in range(limits.INDEXED_TERMS_MAX + 1))),
     ],
 )
-def test_other_filters_scan(condition: Expression) -> None:
+def test_unselective_or_unsupported_filters_scan_the_shard(condition: Expression) -> None:
     shard = BruteShard(*LARGE)
     assert len(rows(scan(TITLE, filter=condition, exact_indexes=(("c2", "c9"),)), shard)) == len(LARGE)
     assert shard.requests == [None]

@@ -1,4 +1,4 @@
-"""Whoever writes to a primary on another node waits until that node knows what its copy is."""
+"""A write to a remote primary waits until that node has applied the state that makes its shard copy the primary."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ class _Cluster:
 
 
 def _ask(cluster: _Cluster, next_state: ClusterState | None = None) -> tuple[Any, float]:
-    """What is found, and after how many simulated seconds; the next state comes after 0.1 of them."""
+    """Return whether the primary was found, and after how many simulated seconds.
+
+    ``next_state`` arrives after 0.1 s.
+    """
     store = SimpleNamespace(shard=lambda table_uuid, shard: copy)
     copy = SimpleNamespace(allocation_id="a")
     found = []
@@ -55,16 +58,16 @@ def _ask(cluster: _Cluster, next_state: ClusterState | None = None) -> tuple[Any
     return found[0] is copy, found[1]
 
 
-def test_a_copy_that_is_open_is_no_primary_before_the_state_here_says_so() -> None:
+def test_an_open_copy_is_not_the_primary_until_the_local_state_says_so() -> None:
     is_found, at = _ask(_Cluster(_state("initializing")), _state("started"))
     assert is_found
     assert at >= 0.1
 
 
-def test_a_state_that_does_not_come_is_not_waited_for_long() -> None:
+def test_waiting_for_the_state_times_out() -> None:
     assert _ask(_Cluster(_state("initializing")))[0] is False
 
 
-def test_a_copy_that_is_started_is_given_at_once_and_one_that_lost_its_role_is_not() -> None:
+def test_a_started_primary_is_returned_and_a_demoted_one_is_refused_without_waiting() -> None:
     assert _ask(_Cluster(_state("started"))) == (True, 0)
     assert _ask(_Cluster(_state("started", name="other"))) == (False, 0)

@@ -1,7 +1,7 @@
-"""Pruning takes no row away: with the ranges of a filter and without them a scan gives the same rows that match.
+"""Pruning never removes a matching row.
 
-Twins: the filter is evaluated over all rows by the engine, and over the rows of the blocks that were left by the ranges.
-Values are the edges of their types; every segment holds another stretch of them.
+The engine evaluates a filter over all rows, and every matching row must be in a block that the filter's ranges keep.
+The values are the edge cases of their types, and each segment holds a different range of them.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ DATE = DataType("date")
 NUMERIC = DataType("numeric")
 DAY_MS = 86_400_000
 INFINITY = float("inf")
-#: The sign of a NaN must not matter, but the hardware makes ones with it.
+#: The sign of a NaN must not matter, and the hardware does produce negative ones.
 NEGATIVE_NAN: float = struct.unpack("<d", struct.pack("<Q", 0xFFF8000000000000))[0]
 
 VALUES: dict[DataType, list[Any]] = {
@@ -51,7 +51,7 @@ COLUMNS = {data_type: oid for oid, data_type in enumerate(TYPES, 1)}
 SCAN_COLUMNS = tuple(ScanColumn(oid, f"n{oid}", data_type, f"c{oid}") for data_type, oid in COLUMNS.items())
 SCAN = Scan(table_uuid="table-1", table=RelationName("doc", "t"), columns=SCAN_COLUMNS)
 SOURCES = tuple(column.source for column in SCAN_COLUMNS)
-#: What a column may be compared with, beside its own type.
+#: The types that a column may be compared as, in addition to its own.
 CASTS = {
     BIGINT: [DOUBLE, REAL, NUMERIC], INTEGER: [BIGINT, DOUBLE, REAL, NUMERIC], REAL: [DOUBLE], DATE: [TIMESTAMPTZ],
     TIMESTAMPTZ: [TIMESTAMP],
@@ -67,7 +67,10 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
 
 @pytest.fixture(scope="module")
 def shards(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Shard]]:
-    """Segments of single stretches of values, of stretches with NULLs, of NULLs, of everything; some rows are dead."""
+    """Shards whose segments hold narrow ranges of values, ranges with NULLs, only NULLs, or everything.
+
+    Some rows are deleted.
+    """
     definition = table([(f"n{oid}", data_type) for data_type, oid in COLUMNS.items()])
     chance = random.Random(7)
     opened = []
@@ -120,7 +123,7 @@ def _values(data_type: DataType) -> st.SearchStrategy[Any]:
 
 
 def _number(data_type: DataType) -> st.SearchStrategy[Any]:
-    """A value to compare a column of a narrower type with."""
+    """Return a strategy for values of this type to compare a column of a narrower type with."""
     whole = st.sampled_from([-(2**53) - 1, -(2**24), -1, 0, 3, 2**24, 2**24 + 1, 2**53, 2**53 + 2])
     if data_type is NUMERIC:
         return whole.flatmap(lambda v: st.sampled_from([str(v), f"{v}.5"])) | st.none()
@@ -141,7 +144,7 @@ def _predicates(draw: st.DrawFn, depth: int = 2) -> Expression:
     column: Expression = Column(COLUMNS[data_type], "c", data_type)
     shape = draw(st.integers(0, 9))
     if shape >= 8:
-        # Two demands on one column.
+        # Two conditions on one column.
         joined = draw(st.sampled_from(["op_and", "op_or"]))
         pair = tuple(draw(_simple(data_type, column)) for _ in range(2))
         return Call(joined, pair, BOOLEAN)
@@ -185,7 +188,10 @@ def identities(shards: list[Shard], ranges: tuple[ColumnRange, ...]) -> set[tupl
 
 @pytest.fixture(scope="module")
 def whole(shards: list[Shard]) -> tuple[list[tuple[int, str]], pa.RecordBatch]:
-    """All rows, and who they are. So many that the engine computes, not its twin for a few rows."""
+    """The identities and values of all rows.
+
+    There are enough of them that DataFusion evaluates the filter, not Python.
+    """
     rows: list[tuple[int, str]] = []
     batches: list[pa.RecordBatch] = []
     for number, shard in enumerate(shards):
@@ -198,7 +204,7 @@ def whole(shards: list[Shard]) -> tuple[list[tuple[int, str]], pa.RecordBatch]:
 
 @settings(max_examples=600, deadline=None)
 @given(predicate=_predicates())
-def test_no_row_that_matches_is_in_a_block_that_is_left_out(
+def test_no_matching_row_is_in_a_pruned_block(
     engine: Engine, shards: list[Shard], whole: tuple[list[tuple[int, str]], pa.RecordBatch], predicate: Expression
 ) -> None:
     rows, columns = whole
@@ -208,12 +214,12 @@ def test_no_row_that_matches_is_in_a_block_that_is_left_out(
     assert matching <= identities(shards, column_ranges(scan, context()))
 
 
-def test_blocks_are_left_out(shards: list[Shard]) -> None:
+def test_a_selective_filter_prunes_most_blocks(shards: list[Shard]) -> None:
     scan = Scan(table_uuid="table-1", table=SCAN.table, columns=SCAN_COLUMNS, filter=compared(">", N, FIVE))
     assert 0 < len(identities(shards, column_ranges(scan, context()))) < len(identities(shards, ())) / 2
 
 
-# --- what is understood ----------------------------------------------------------------------------------------------
+# --- supported predicates ---
 
 N = Column(COLUMNS[BIGINT], "n", BIGINT)
 T = Column(COLUMNS[TEXT], "t", TEXT)
@@ -266,6 +272,6 @@ HOUR_AGO = Call("op_-", (NOW, Literal([0, 0, 3_600_000_000], DataType("interval"
     (compared("=", Cast(N, TEXT), Literal("5", TEXT)), []),
     (compared("<", Cast(N, DOUBLE), Literal(1e300, DOUBLE)), [ColumnRange(SOURCE_N, is_null=False)]),
 ])  # fmt: skip
-def test_ranges_of_a_filter(predicate: Expression, expected: list[ColumnRange]) -> None:
+def test_a_filter_yields_the_expected_column_ranges(predicate: Expression, expected: list[ColumnRange]) -> None:
     scan = Scan(table_uuid="table-1", table=SCAN.table, columns=SCAN_COLUMNS, filter=predicate)
     assert list(column_ranges(scan, context(7))) == expected

@@ -1,4 +1,4 @@
-"""Searches read primaries and complete replicas of this node, and wait for what may still be taken back."""
+"""Queries read this node's primaries and in-sync replicas, and wait for operations that may still be rolled back."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _copies(path: Path, **options: Any) -> tuple[FakeCluster, ShardStore, Search
     return cluster, store, SearchableCopies(cluster=cluster, store=store)  # type: ignore[arg-type]
 
 
-def test_a_replica_is_searched_once_it_is_complete(tmp_path: Path) -> None:
+def test_a_replica_is_searchable_once_it_is_in_sync(tmp_path: Path) -> None:
     cluster, store, copies = _copies(tmp_path, following=Following(Lineage((), -1), -1))
     assert copies.copy("table-1", 0) is None
     cluster.state = _state("initializing", is_primary=False)
@@ -44,7 +44,7 @@ def test_a_replica_is_searched_once_it_is_complete(tmp_path: Path) -> None:
     assert copies.copy("table-1", 1) is None
 
 
-def test_a_primary_with_news_in_its_log_is_searched_once_the_master_knows_it(tmp_path: Path) -> None:
+def test_a_reopened_primary_with_unconfirmed_operations_is_searchable_once_it_is_started(tmp_path: Path) -> None:
     cluster, store, copies = _copies(tmp_path)
     assert copies.copy("table-1", 0) is not None, "a new one has nothing that others could lack"
     copy = store.copy("table-1", 0)
@@ -63,7 +63,9 @@ async def _later(do: Callable[[], None]) -> None:
 
 
 @pytest.mark.parametrize("outcome", ["confirmed", "not known", "another copy leads"])
-def test_a_search_waits_for_what_was_found_in_the_log(tmp_path: Path, outcome: str) -> None:
+def test_a_query_waits_until_operations_recovered_from_the_translog_are_replicated(
+    tmp_path: Path, outcome: str
+) -> None:
     async def main() -> None:
         _, store, copies = _copies(tmp_path)
         copy = store.copy("table-1", 0)

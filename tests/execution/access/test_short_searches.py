@@ -1,4 +1,4 @@
-"""Searches on the event loop: what they answer is what worker threads would, and everything that may take long is left to these."""
+"""Inline searches return the same rows as worker threads, and leave anything that may be slow to those threads."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ SCORE = Column(3, "_score", REAL)
 
 
 class Store:
-    """Shards of one table, by number."""
+    """A fake store with the shards of one table, by number."""
 
     def __init__(self, *shards: Shard) -> None:
         self.shards = shards
@@ -110,7 +110,7 @@ def shards(tmp_path: Path) -> Iterator[list[Shard]]:
         shard.close()
 
 
-def test_the_rows_are_those_that_worker_threads_find(shards: list[Shard]) -> None:
+def test_inline_searches_return_the_same_rows_as_worker_threads(shards: list[Shard]) -> None:
     for text in ("a", "b c", "a b c d", "zz", "a z"):
         for kind, options in (("best_fields", ()), ("best_fields", (("operator", "and"),)), ("phrase", ())):
             for count, offset in ((10, None), (3, 2), (1, None), (7, 3)):
@@ -126,7 +126,7 @@ def test_the_rows_are_those_that_worker_threads_find(shards: list[Shard]) -> Non
                 assert at_once(plan, shards) == expected, (text, kind, options, count, offset)
 
 
-def test_texts_and_counts_may_be_parameters(shards: list[Shard]) -> None:
+def test_query_strings_and_limits_may_be_parameters(shards: list[Shard]) -> None:
     plan = plan_of(relation(Parameter(0, TEXT), count=Parameter(1, BIGINT)), len(shards))
     for text, count in (("a", 5), ("b c", 2), ("zz", 10)):
         expected = on_threads(plan, shards, text, count)
@@ -135,7 +135,7 @@ def test_texts_and_counts_may_be_parameters(shards: list[Shard]) -> None:
         assert at_once(plan, shards, text, count) is None
 
 
-def test_what_has_to_be_made_first_is_not_made_on_the_event_loop(shards: list[Shard]) -> None:
+def test_a_text_view_is_never_built_on_the_event_loop(shards: list[Shard]) -> None:
     plan = plan_of(relation(Literal("a", TEXT)), len(shards))
     assert at_once(plan, shards) is None, "the view is made by the first search"
     on_threads(plan, shards)
@@ -149,7 +149,7 @@ def test_what_has_to_be_made_first_is_not_made_on_the_event_loop(shards: list[Sh
     assert at_once(plan, shards) == expected
 
 
-def test_a_sleeping_shard_is_woken_by_a_worker_thread(tmp_path: Path) -> None:
+def test_a_search_idle_shard_is_refreshed_on_a_worker_thread(tmp_path: Path) -> None:
     clock = FakeClock()
     shard = open_shard(tmp_path / "s", definition=fulltext(), clock=clock)
     shard.write(insert({"one": (1, "a")}))
@@ -166,7 +166,7 @@ def test_a_sleeping_shard_is_woken_by_a_worker_thread(tmp_path: Path) -> None:
     assert len(on_threads(plan, [shard])) == 2
 
 
-def test_searches_that_read_much_or_cannot_be_told_are_for_threads(
+def test_expensive_or_unpredictable_searches_run_on_threads(
     shards: list[Shard], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     usual = plan_of(relation(Literal("a", TEXT)), len(shards))
@@ -186,7 +186,7 @@ def test_searches_that_read_much_or_cannot_be_told_are_for_threads(
     assert at_once(rare, shards) == []
 
 
-def test_compressed_columns_and_costly_analyzers_are_for_threads(tmp_path: Path) -> None:
+def test_compressed_columns_and_costly_analyzers_run_on_threads(tmp_path: Path) -> None:
     compressed = msgspec.structs.replace(fulltext(), settings={"codec": "best_compression"})
     costly = fulltext("own", analyzers=[AnalyzerDefinition(name="own", tokenizer="ngram")])
     for number, definition in enumerate((compressed, costly)):
@@ -199,7 +199,7 @@ def test_compressed_columns_and_costly_analyzers_are_for_threads(tmp_path: Path)
         shard.close()
 
 
-def test_damage_fails_the_copy(tmp_path: Path) -> None:
+def test_a_corrupt_segment_fails_the_shard_copy(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=fulltext())
     shard.write(insert({f"{n}": (n * n, "a") for n in range(300)}))
     shard.flush()
@@ -216,7 +216,7 @@ def test_damage_fails_the_copy(tmp_path: Path) -> None:
         shard.row_count()
 
 
-def test_shards_that_are_closed_or_elsewhere_are_not_asked(shards: list[Shard]) -> None:
+def test_closed_or_remote_shards_are_not_searched_inline(shards: list[Shard]) -> None:
     plan = plan_of(relation(Literal("a", TEXT)), len(shards))
     on_threads(plan, shards)
     assert at_once(plan_of(relation(Literal("a", TEXT)), len(shards) + 1), shards) is None

@@ -1,4 +1,4 @@
-"""The best rows by score without the engine: which queries, and that the answer is the sorted one."""
+"""Top-k searches without the engine: which queries qualify, and that the result is sorted by score."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TEN = Literal(10, BIGINT)
 
 
 class Shard:
-    """Gives its best rows in the order it holds them."""
+    """A fake shard that returns its top rows in the order it holds them."""
 
     def __init__(self, *rows: tuple[str, float]) -> None:
         self.rows = rows
@@ -77,7 +77,7 @@ def query(count: Expression = TEN, offset: Expression | None = None, source: Sca
 
 
 class LateClock(FakeClock):
-    """Every look at it is a second later."""
+    """A clock that advances by one second every time it is read."""
 
     def monotonic(self) -> float:
         self.advance(1)
@@ -125,7 +125,7 @@ def test_rows_of_all_shards_are_merged_by_score(count: int, offset: int | None, 
     assert titles(query(Literal(count, BIGINT), skipped), *SHARDS) == list(expected)
 
 
-def test_counts_may_be_parameters() -> None:
+def test_limit_and_offset_may_be_parameters() -> None:
     relation = query(Parameter(0, BIGINT), Parameter(1, BIGINT))
     assert titles(relation, *SHARDS, parameters=(2, 1)) == ["c", "b"]
     assert titles(relation, *SHARDS, parameters=(2, None)) == ["a", "c"]
@@ -150,11 +150,11 @@ def test_a_projection_picks_columns() -> None:
         scan(),
     ],
 )
-def test_what_computes_or_orders_more_is_for_the_engine(relation: Relation) -> None:
+def test_queries_with_expressions_or_other_sort_keys_are_left_to_the_engine(relation: Relation) -> None:
     assert best_of(relation) is None
 
 
-def test_a_row_that_several_matches_find_is_given_once() -> None:
+def test_a_row_found_by_several_matches_is_returned_once() -> None:
     flags = (ScanColumn(5, "m0", BOOLEAN, "_match_0"), ScanColumn(6, "m1", BOOLEAN, "_match_1"))
     condition = Call("op_or", (Column(5, "m0", BOOLEAN), Column(6, "m1", BOOLEAN)), BOOLEAN)
     plain = scan()
@@ -175,11 +175,11 @@ def test_a_row_that_several_matches_find_is_given_once() -> None:
 
 
 @pytest.mark.parametrize("count", [-1, None, 300])
-def test_odd_counts_and_many_rows_are_for_the_engine(count: int | None) -> None:
+def test_invalid_or_large_limits_are_left_to_the_engine(count: int | None) -> None:
     assert rows(query(Parameter(0, BIGINT)), *SHARDS, parameters=(count,)) is None
 
 
-def test_shards_of_a_slow_search_are_read_by_several_threads_with_the_same_answer() -> None:
+def test_a_slow_search_reads_its_shards_in_parallel_with_the_same_result() -> None:
     expected = rows(query(), *SHARDS, *SHARDS)
 
     async def run() -> list[tuple[object, ...]]:
@@ -192,7 +192,7 @@ def test_shards_of_a_slow_search_are_read_by_several_threads_with_the_same_answe
     assert trio.run(run) == expected
 
 
-def test_a_shard_that_fails_fails_the_slow_search() -> None:
+def test_a_failing_shard_fails_the_parallel_search() -> None:
     class Broken(Shard):
         def best(self, request: SearchRequest) -> list[tuple[Any, ...]]:
             raise ShardFailed("it is broken")

@@ -1,4 +1,4 @@
-"""Last phases that only pass rows on."""
+"""Pass-through phases select columns and apply limits without the engine."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def limited(child: Relation, count: int | None, offset: int | None = None) -> Li
 
 
 def passed(relation: Relation, sizes: list[int]) -> tuple[list[dict[str, object]], int]:
-    """(the rows given, how many batches were taken before no more were wanted)."""
+    """Return the delivered rows, and how many batches were consumed before no more were wanted."""
     plan = passing(relation)
     assert plan is not None
     out: list[dict[str, object]] = []
@@ -64,7 +64,7 @@ def passed(relation: Relation, sizes: list[int]) -> tuple[list[dict[str, object]
         limited(limited(INPUT, 5), 3),
     ],
 )
-def test_whatever_computes_is_no_passing_on(relation: Relation) -> None:
+def test_a_phase_that_computes_anything_is_not_a_pass_through(relation: Relation) -> None:
     assert passing(relation) is None
 
 
@@ -86,7 +86,7 @@ def test_columns_are_renamed_reordered_repeated_and_dropped() -> None:
         (2, 100, [], 3),
     ],
 )
-def test_limit_and_offset_count_over_batches(
+def test_limit_and_offset_apply_across_batches(
     count: int | None, offset: int | None, rows: list[int], batches: int
 ) -> None:
     given, taken = passed(limited(INPUT, count, offset), [5, 5, 5])
@@ -94,7 +94,7 @@ def test_limit_and_offset_count_over_batches(
     assert taken == batches
 
 
-def test_a_limit_may_be_a_parameter_and_null_is_none() -> None:
+def test_a_limit_may_be_a_parameter_and_null_means_no_limit() -> None:
     limit = Limit(INPUT, Parameter(0, BIGINT), Parameter(1, BIGINT))
     assert limit_values(limit, statement("n1", parameters=(3, 1))) == (1, 3)
     assert limit_values(limit, statement("n1", parameters=(None, None))) == (0, None)

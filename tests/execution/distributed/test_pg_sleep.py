@@ -1,4 +1,4 @@
-"""pg_sleep waits in trio."""
+"""``pg_sleep`` waits in trio, once per statement."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def plan(*sleeps: Call) -> QueryPlan:
     return QueryPlan(phases=(phase,), columns=output_columns(relation))
 
 
-def test_constant_sleeps_add_up_wherever_they_stand() -> None:
+def test_constant_sleeps_add_up_wherever_they_occur() -> None:
     sleeps = Sleeps()
     context = statement("n1", parameters=(2.5,))
     one = plan(sleep(Literal(1.0, DOUBLE)), sleep(Parameter(0, DOUBLE)), sleep(Literal(None, DOUBLE)))

@@ -1,4 +1,4 @@
-"""Queries over several nodes in one process: rows, order of stages, errors, and every way to stop one."""
+"""Queries over several nodes in one process: results, the order of phases, errors, and every kind of cancellation."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from tests.execution import fakes
 from tests.execution.fakes import COLUMN, TABLE, TABLE_UUID, FakeShard, Node, drain, gathered, local, nodes, wait_until
 
 IDS = ["n1", "n2", "n3"]
-#: A relation that is no mere passing on: the engine has to see all rows before it starts.
+#: A relation that is not a pass-through: the engine needs all rows before it starts.
 SORTED_INPUT = Sort(ExchangeInput(0, (COLUMN,)), (SortKey(Column(1, "a", BIGINT)),))
 
 
@@ -69,7 +69,7 @@ def test_rows_of_all_nodes_reach_the_handler(tmp_path: Path) -> None:
     run(test, tmp_path)
 
 
-def test_any_node_can_be_the_handler_also_one_without_shards(tmp_path: Path) -> None:
+def test_any_node_can_be_the_handler_even_one_without_shards(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         assert sorted(await drain(await made[2].query(gathered(["n1", "n2"], "n3")))) == list(range(20))
         await all_idle(made)
@@ -77,7 +77,7 @@ def test_any_node_can_be_the_handler_also_one_without_shards(tmp_path: Path) -> 
     run(test, tmp_path)
 
 
-def test_hash_partitions_meet_on_one_node_and_only_there(tmp_path: Path) -> None:
+def test_each_hash_partition_goes_to_exactly_one_node(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         plan = QueryPlan(
             phases=(
@@ -109,7 +109,7 @@ def test_broadcast_rows_are_on_every_receiving_node(tmp_path: Path) -> None:
     run(test, tmp_path)
 
 
-def test_an_input_larger_than_memory_goes_through_a_file(tmp_path: Path) -> None:
+def test_an_input_larger_than_memory_spills_to_a_file(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         result = await made[0].query(waiting_plan())
         assert sorted(await drain(result)) == list(range(15_000))
@@ -130,7 +130,7 @@ def test_a_limit_stops_the_producers_early(tmp_path: Path) -> None:
     run(test, tmp_path, rows=1_000_000)
 
 
-def test_projected_columns_are_picked_and_renamed_on_the_way(tmp_path: Path) -> None:
+def test_projected_columns_are_selected_and_renamed_in_a_pass_through(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         item = Item(9, "b", Column(1, "a", BIGINT))
         result = await made[0].query(gathered(IDS, "n1", last=Project(ExchangeInput(0, (COLUMN,)), (item,))))
@@ -143,7 +143,7 @@ def test_projected_columns_are_picked_and_renamed_on_the_way(tmp_path: Path) -> 
     run(test, tmp_path)
 
 
-def test_the_first_rows_come_before_the_last_are_made(tmp_path: Path) -> None:
+def test_the_first_rows_arrive_before_the_last_are_produced(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         async def never() -> None:
             await trio.sleep_forever()
@@ -173,7 +173,7 @@ def test_a_reader_that_stops_reading_stops_all_producers(tmp_path: Path, monkeyp
     run(test, tmp_path, rows=1_000_000)
 
 
-def test_an_error_of_one_node_is_the_statements_error(tmp_path: Path) -> None:
+def test_an_error_on_one_node_becomes_the_statements_error(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         async def fail() -> None:
             raise RowDivisionByZero("/ by zero")
@@ -287,8 +287,8 @@ def test_a_reader_cancelled_while_it_waits_for_rows_ends_the_statement(tmp_path:
 
 
 def test_a_short_query_in_the_callers_task_can_be_killed_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # Few rows are computed in Python, which takes no longer than it takes to kill it.
-    monkeypatch.setattr(running, "few_rows", lambda *_, **__: None)
+    # Disable the Python executor, which would finish these few rows before they can be killed.
+    monkeypatch.setattr(running, "try_run_in_python", lambda *_, **__: None)
 
     async def test(made: list[Node]) -> None:
         outcome: list[BaseException] = []
@@ -312,7 +312,7 @@ def test_a_short_query_in_the_callers_task_can_be_killed_too(tmp_path: Path, mon
     run(test, tmp_path)
 
 
-def test_a_lost_node_has_a_statement_without_rows_begun_anew_and_is_named(tmp_path: Path) -> None:
+def test_losing_a_node_before_the_first_row_raises_a_retryable_error_that_names_it(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         outcome: list[BaseException] = []
         async with trio.open_nursery() as nursery:
@@ -327,7 +327,7 @@ def test_a_lost_node_has_a_statement_without_rows_begun_anew_and_is_named(tmp_pa
     run(test, tmp_path)
 
 
-def test_a_small_answer_is_begun_anew_although_other_nodes_have_sent_their_rows(
+def test_a_small_query_is_retryable_even_after_other_nodes_have_sent_their_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "RESULT_HELD_S", 60)
@@ -345,8 +345,8 @@ def test_a_small_answer_is_begun_anew_although_other_nodes_have_sent_their_rows(
     run(test, tmp_path)
 
 
-def test_a_node_that_stops_says_so_and_the_statement_is_begun_anew(tmp_path: Path) -> None:
-    """Its tasks end while its transport goes on: the client was told of a kill that nobody had asked for."""
+def test_a_stopping_node_reports_it_and_the_statement_is_retryable(tmp_path: Path) -> None:
+    """The node's tasks end while its transport still runs. The client must not get a kill that no user requested."""
 
     async def test(made: list[Node]) -> None:
         outcome: list[BaseException] = []
@@ -361,7 +361,7 @@ def test_a_node_that_stops_says_so_and_the_statement_is_begun_anew(tmp_path: Pat
     run(test, tmp_path)
 
 
-def test_a_node_that_stops_takes_part_in_nothing_new(tmp_path: Path) -> None:
+def test_a_stopping_node_refuses_new_queries(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         made[2].work.cancel()
         await trio.testing.wait_all_tasks_blocked()
@@ -372,8 +372,8 @@ def test_a_node_that_stops_takes_part_in_nothing_new(tmp_path: Path) -> None:
     run(test, tmp_path)
 
 
-def test_rows_of_system_tables_wait_for_those_of_all_nodes(tmp_path: Path) -> None:
-    """So that the loss of one does not fail a statement that can do without it."""
+def test_system_table_rows_are_buffered_until_all_nodes_have_replied(tmp_path: Path) -> None:
+    """Buffering lets the statement be retried without a lost node instead of failing."""
     columns = (ScanColumn(1, "a", BIGINT, "a"),)
     plan = QueryPlan(
         phases=(
@@ -395,7 +395,7 @@ def test_rows_of_system_tables_wait_for_those_of_all_nodes(tmp_path: Path) -> No
             outcome.append(raised.value)
 
         made[2].engine.gate = never
-        made[2].start_job()  # a row of its own: a phase without any is answered without the engine
+        made[2].start_job()  # give it a row, because a phase without rows skips the engine
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask)
             await wait_until(lambda: bool(made[2].engine.opened) and not made[1].jobs.operations())
@@ -406,8 +406,8 @@ def test_rows_of_system_tables_wait_for_those_of_all_nodes(tmp_path: Path) -> No
     run(test, tmp_path)
 
 
-def test_a_node_that_has_given_all_its_rows_may_go(tmp_path: Path) -> None:
-    """The handler still computes: it needs nobody for that."""
+def test_losing_a_node_that_has_sent_all_its_rows_does_not_fail_the_query(tmp_path: Path) -> None:
+    """The handler node is still computing, but needs no other node for that."""
 
     async def test(made: list[Node]) -> None:
         may_go_on = trio.Event()
@@ -433,7 +433,7 @@ def test_a_node_that_has_given_all_its_rows_may_go(tmp_path: Path) -> None:
     run(test, tmp_path)
 
 
-def test_a_complete_answer_is_not_failed_by_what_comes_after_it() -> None:
+def test_a_complete_result_ignores_later_failures() -> None:
     plan = RunPlan(phases=(), context=fakes.statement("n1"))
     done = Run(id="1", handler_id="n1", plan=plan, shards={})
     done.answer()
@@ -442,7 +442,7 @@ def test_a_complete_answer_is_not_failed_by_what_comes_after_it() -> None:
     assert done.scope.cancel_called
 
 
-def test_a_lost_handler_ends_its_work_on_the_other_nodes(tmp_path: Path) -> None:
+def test_losing_the_handler_stops_its_query_on_the_other_nodes(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         outcome: list[BaseException] = []
         async with trio.open_nursery() as nursery:
@@ -478,7 +478,7 @@ def test_a_cancellation_that_overtakes_the_start_leaves_nothing_running(tmp_path
 # --- routing ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_shard_that_is_not_there_is_stale_routing_before_any_row(tmp_path: Path) -> None:
+def test_a_missing_shard_raises_stale_routing_before_any_row(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         made[2].store.opened.clear()
         with pytest.raises(StaleRouting, match=r"shard \[table-1\]\[2\] is not available on node \[name-n3\]"):
@@ -491,7 +491,7 @@ def test_a_shard_that_is_not_there_is_stale_routing_before_any_row(tmp_path: Pat
     run(test, tmp_path)
 
 
-def test_a_node_that_is_not_connected_is_stale_routing(tmp_path: Path) -> None:
+def test_a_disconnected_node_raises_stale_routing(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         made[2].scope.cancel()
         await wait_until(lambda: not made[0].transport.connected("n3"))
@@ -555,8 +555,8 @@ def test_a_scalar_subquery_with_two_rows_is_refused(tmp_path: Path) -> None:
 # --- volume ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_million_rows_between_two_nodes_need_no_memory(tmp_path: Path) -> None:
-    """The reader sees every row while at most a handful of batches is alive (STREAM_CREDITS on the way, two ahead)."""
+def test_streaming_a_million_rows_between_two_nodes_uses_little_memory(tmp_path: Path) -> None:
+    """The reader sees every row while only a few batches are alive: STREAM_CREDITS in flight, and two read ahead."""
 
     async def test(made: list[Node]) -> None:
         result = await made[0].query(gathered(["n2"], "n1"))
@@ -574,7 +574,10 @@ def test_a_million_rows_between_two_nodes_need_no_memory(tmp_path: Path) -> None
 def test_a_node_that_cannot_reach_the_handler_does_not_leave_it_waiting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its connection to the handler breaks while it works: word of its failure cannot be sent, so the handler asks."""
+    """The node's connection to the handler breaks, so it cannot report its failure.
+
+    The handler finds out by polling.
+    """
     monkeypatch.setattr(limits, "RUN_WATCH_S", 0.05)
 
     async def test(made: list[Node]) -> None:

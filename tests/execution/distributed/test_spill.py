@@ -1,4 +1,4 @@
-"""Rows that wait: memory first, then a nameless file, then refused."""
+"""Buffered rows stay in memory, then spill to an unnamed file, and are refused beyond its limit."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def buffer(path: Path, memory: int) -> BatchBuffer:
     return BatchBuffer(workers=Workers(), spill_path=path, memory_bytes_max=memory)
 
 
-def test_what_fits_stays_in_memory(tmp_path: Path) -> None:
+def test_batches_within_the_limit_stay_in_memory(tmp_path: Path) -> None:
     async def main() -> None:
         kept = buffer(tmp_path / "spill", 1_000_000)
         await kept.add(batch(0))
@@ -56,7 +56,7 @@ def test_all_rows_come_back_in_order_from_memory_and_file(tmp_path: Path) -> Non
     assert list(tmp_path.iterdir()) == [], "the file never had a name"
 
 
-def test_the_file_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_spill_file_has_a_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         kept = buffer(tmp_path, 0)
         await kept.add(batch(0))
@@ -69,7 +69,7 @@ def test_the_file_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     trio.run(main)
 
 
-def test_a_disk_that_cannot_be_written_is_the_statements_error(tmp_path: Path) -> None:
+def test_an_unwritable_spill_directory_fails_the_statement(tmp_path: Path) -> None:
     async def main() -> None:
         in_the_way = tmp_path / "file"
         in_the_way.write_text("")

@@ -1,4 +1,4 @@
-"""One engine for the tests of a module."""
+"""Provides one engine for all tests of a module."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ Rows = list[tuple[Any, ...]]
 
 
 class Table:
-    """A leaf with its rows. ``first`` is the id of the first column."""
+    """A plan leaf together with its rows. ``first`` is the id of its first column."""
 
     def __init__(self, phase: int, first: int, types: Sequence[DataType], rows: Rows) -> None:
         columns = tuple(OutputColumn(first + i, f"x{first + i}", kind) for i, kind in enumerate(types))
@@ -63,7 +63,7 @@ TABLES = {1: PEOPLE, 2: PETS}
 
 
 def inputs_of(relation: Relation) -> list[FragmentInput]:
-    """One input per leaf, left to right."""
+    """Return one input per leaf, from left to right."""
     if isinstance(relation, ExchangeInput):
         return [TABLES[relation.phase].given]
     if isinstance(relation, Scan | SystemScan):
@@ -103,10 +103,10 @@ async def rows_async(engine: Engine, relation: Relation, context: StatementConte
 
 
 def rows(engine: Engine, relation: Relation, context: StatementContext = CONTEXT) -> Rows:
-    """The rows of a fragment as SQL values."""
+    """Run a fragment and return its rows as SQL values."""
     return trio.run(rows_async, engine, relation, context)
 
 
 def ordered(found: Rows) -> Rows:
-    """In an order of its own, NULLs last."""
+    """Sort rows into an arbitrary but fixed order, with NULLs last."""
     return sorted(found, key=lambda row: [(value is None, repr(value)) for value in row])

@@ -1,5 +1,6 @@
-"""Aggregates are computed by the engine, by kernels over lists and in Python: over any rows they agree with the Python
-collectors, grouped and not, with FILTER and ORDER BY inside, and over windows.
+"""Aggregates computed by the engine, by list kernels and in Python all agree with the Python collectors.
+
+This is checked on random rows, grouped and ungrouped, with FILTER and an inner ORDER BY, and over windows.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ from tests.execution.engine.test_functions import MONEY, values_of
 OBJECT = DataType("object", policy="dynamic")
 LONG = numeric(38, 4)
 NUMBERS = (BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE)
-#: Sums and products of columns: no precision for the user, a decimal for the engine.
+#: The type of sums and products of columns: no precision for the user, but a decimal for the engine.
 BOUNDED = bounded_numeric(45, 6)
 KINDS = (*NUMBERS, NUMERIC, BOUNDED, MONEY, LONG, BOOLEAN, TEXT, IP, UUID, TIMESTAMP, TIMESTAMPTZ, DATE, INTERVAL)
 Row = tuple[Any, ...]
@@ -82,7 +83,7 @@ def values(kind: DataType) -> st.SearchStrategy[Any]:
 
 
 def tables(kind: DataType) -> st.SearchStrategy[list[Row]]:
-    """Rows of a group, a value, whether the filter takes it, another value, and a number of their own."""
+    """Return a strategy for rows of (group, value, passes the filter, another value, row number)."""
     row = st.tuples(st.integers(0, 3), values(kind), st.booleans(), values(TEXT))
     return st.lists(row, max_size=40).map(lambda found: [(*one, number) for number, one in enumerate(found)])
 
@@ -122,7 +123,10 @@ def aggregates(
 
 
 def is_good(found: Any, function: str, types: Sequence[DataType], result: DataType, given: list[Row]) -> bool:
-    """``given``: for each row of the group the values of the arguments."""
+    """Return True if ``found`` is a correct result of the aggregate.
+
+    ``given`` has the argument values of each row in the group.
+    """
     columns = [list(column) for column in zip(*given, strict=True)] if given else [[] for _ in types]
     if function == "any_value":
         present = [value for value in columns[0] if value is not None]
@@ -144,7 +148,7 @@ def is_good(found: Any, function: str, types: Sequence[DataType], result: DataTy
 
 
 def is_same(left: Any, right: Any) -> bool:
-    """Also of NaN; 0.0 and -0.0 are two values in lists (of sets), one by itself."""
+    """Compare two values, treating NaNs as equal. 0.0 and -0.0 are equal as scalars, but differ inside lists."""
     if isinstance(left, float) and isinstance(right, float):
         return left == right or (math.isnan(left) and math.isnan(right))
     return repr(left) == repr(right)
@@ -242,7 +246,7 @@ def test_aggregates_over_windows_agree_with_python(engine: Engine, kind: DataTyp
 
 
 def answer(engine: Engine, kind: DataType, given: list[Any], function: str, *more: Any, **options: Any) -> Any:
-    """One aggregate of a column; ``more`` are its result type and further arguments."""
+    """Compute one aggregate over a column. ``more`` are its result type and further arguments."""
     result, *arguments = more
     table = table_of(kind, [(0, value, True, None, number) for number, value in enumerate(given)])
     aggregate = Aggregate(function, (table[1], *arguments), result, **options)
@@ -271,13 +275,13 @@ def test_nan_is_the_largest_number_of_a_percentile(engine: Engine) -> None:
         ("hyperloglog_distinct", (Literal(3, INTEGER),), "precision must be"),
     ],
 )
-def test_a_wrong_argument_is_told(engine: Engine, function: str, arguments: Any, message: str) -> None:
+def test_an_invalid_aggregate_argument_is_reported(engine: Engine, function: str, arguments: Any, message: str) -> None:
     result = {"topk": OBJECT, "percentile": arguments[0].type, "hyperloglog_distinct": BIGINT}[function]
     with pytest.raises(errors.SQLParseError, match=message):
         answer(engine, DOUBLE, [1.0], function, result, *arguments)
 
 
-def test_arguments_that_differ_from_row_to_row_are_those_of_the_first_row(engine: Engine) -> None:
+def test_varying_parameter_arguments_take_the_value_of_the_first_row(engine: Engine) -> None:
     fraction = Call("op_/", (Column(5, "x5", INTEGER), Literal(2, INTEGER)), INTEGER)
     varying = Call("op_+", (fraction, Literal(0, INTEGER)), INTEGER)
     assert answer(
@@ -288,7 +292,7 @@ def test_arguments_that_differ_from_row_to_row_are_those_of_the_first_row(engine
     }
 
 
-def test_distinct_values_are_taken_once(engine: Engine) -> None:
+def test_distinct_aggregates_count_each_value_once(engine: Engine) -> None:
     texts = ["b", "a", None, "b", "a"]
     found = answer(engine, TEXT, texts, "string_agg", TEXT, Literal("+", TEXT), is_distinct=True)
     assert sorted(found.split("+")) == ["a", "b"]
@@ -300,14 +304,14 @@ def test_distinct_values_are_taken_once(engine: Engine) -> None:
     assert answer(engine, array_of(INTEGER), arrays, "count", BIGINT, is_distinct=True) == 2
 
 
-def test_an_average_of_numerics_is_exact_where_their_sum_has_more_digits_than_they(engine: Engine) -> None:
+def test_an_average_of_numerics_is_exact_when_their_sum_needs_more_digits(engine: Engine) -> None:
     largest = "99999999999999999999.000000000000000001"
     assert answer(engine, NUMERIC, [largest] * 5, "avg", NUMERIC) == largest
     assert answer(engine, NUMERIC, ["1", "1", "2"], "avg", NUMERIC) == "1." + "3" * 37
     assert answer(engine, LONG, ["1", "1000000000000000000000"], "avg", NUMERIC) == "500000000000000000000.5"
 
 
-def test_many_groups_are_computed_alike(engine: Engine) -> None:
+def test_aggregates_are_correct_for_many_groups(engine: Engine) -> None:
     given = [(number % 9_000, (number * 7) % 11, True, None, number) for number in range(40_000)]
     table = table_of(INTEGER, given)
     fractions = Literal([0.0, 0.5], array_of(DOUBLE))
@@ -329,14 +333,14 @@ def test_many_groups_are_computed_alike(engine: Engine) -> None:
         assert sorted(values) == sorted(set(ordered))
 
 
-def test_values_that_would_take_more_memory_as_python_objects_than_the_engine_has_are_refused(tmp_path: Path) -> None:
+def test_values_that_exceed_the_memory_limit_as_python_objects_are_refused(tmp_path: Path) -> None:
     made = Engine(memory_bytes=16 * 1024 * 1024, spill_path=tmp_path, partitions=1)
     numerics = [str(number) for number in range(300_000)]
     try:
         with pytest.raises(errors.CircuitBreaking, match="needs more than the limit of 16777216 bytes"):
             answer(made, NUMERIC, numerics, "stddev_pop", NUMERIC)
         assert answer(made, NUMERIC, numerics[:1_000], "stddev_pop", NUMERIC) == "288.6749902572095004382667041649456"
-        # Groups are taken a few at a time: all of their values together are no reason to refuse.
+        # Groups are processed a few at a time, so their combined size is no reason to refuse.
         table = table_of(NUMERIC, [(n % 3_000, text, True, None, n) for n, text in enumerate(numerics)])
         items = (Item(50, "x", Aggregate("stddev_pop", (table[1],), NUMERIC)),)
         assert len(rows(made, Aggregation(table.leaf, (Item(40, "k", table[0]),), items))) == 3_000
@@ -345,7 +349,7 @@ def test_values_that_would_take_more_memory_as_python_objects_than_the_engine_ha
 
 
 @pytest.mark.parametrize(("function", "kind", "size"), [("median", DOUBLE, 8), ("string_agg", TEXT, 100)])
-def test_lists_whose_copies_would_not_fit_the_memory_are_refused(
+def test_lists_whose_copies_exceed_the_memory_limit_are_refused(
     tmp_path: Path, function: str, kind: DataType, size: int
 ) -> None:
     made = Engine(memory_bytes=16 * 1024 * 1024, spill_path=tmp_path, partitions=1)

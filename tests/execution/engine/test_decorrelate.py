@@ -1,7 +1,7 @@
-"""Subqueries give what they would give if they ran once for every row of the left side.
+"""Decorrelated subqueries return the same results as running them once for every row of the left side.
 
-The twin does just that: for each left row it puts the row's values in place of the outer columns, runs the right side alone
-and reads the answer off its rows in Python.
+The reference implementation does exactly that: for each left row it substitutes the row's values for the outer columns,
+runs the right side alone, and derives the result from its rows in Python.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ TEXTS = (item(60, Column(11, "x11", TEXT)),)
 
 
 async def subquery_rows(engine: Engine, right: Relation, left_row: tuple[Any, ...]) -> list[tuple[Any, ...]]:
-    """The right side alone, for one left row."""
+    """Run the subquery alone for one left row."""
     values = {
         column.id: Literal(value, column.type) for column, value in zip(PEOPLE.leaf.columns, left_row, strict=True)
     }
@@ -158,19 +158,19 @@ def check(engine: Engine, apply: Apply) -> None:
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_exists(engine: Engine, source: str) -> None:
+def test_exists_subqueries_match_per_row_evaluation(engine: Engine, source: str) -> None:
     check(engine, Apply(kind="exists", left=PEOPLE.leaf, right=SOURCES[source], id=90, name="e"))
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_arrays(engine: Engine, source: str) -> None:
+def test_array_subqueries_match_per_row_evaluation(engine: Engine, source: str) -> None:
     right = Project(SOURCES[source], TEXTS)
     check(engine, Apply(kind="array", left=PEOPLE.leaf, right=right, id=90, name="a", type=array_of(TEXT)))
 
 
 @pytest.mark.parametrize("source", SOURCES)
 @pytest.mark.parametrize("function", ["count", "max", "sum"])
-def test_scalar_aggregates(engine: Engine, source: str, function: str) -> None:
+def test_scalar_aggregate_subqueries_match_per_row_evaluation(engine: Engine, source: str, function: str) -> None:
     result = INTEGER if function == "max" else BIGINT
     inner = Aggregation(
         SOURCES[source], (), (item(61, aggregate(function, Column(10, "x10", INTEGER), result=result)),)
@@ -179,7 +179,7 @@ def test_scalar_aggregates(engine: Engine, source: str, function: str) -> None:
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_the_first_of_an_order(engine: Engine, source: str) -> None:
+def test_subqueries_with_order_by_and_limit_match_per_row_evaluation(engine: Engine, source: str) -> None:
     keys = (SortKey(Column(11, "x11", TEXT), is_descending=True, nulls_first=True), SortKey(Column(10, "x10", INTEGER)))
     first = Project(Limit(Sort(SOURCES[source], keys), lit(1, BIGINT)), TEXTS)
     check(engine, Apply(kind="scalar", left=PEOPLE.leaf, right=first, id=90, name="s", type=TEXT))
@@ -189,7 +189,7 @@ def test_the_first_of_an_order(engine: Engine, source: str) -> None:
     ("source", "kind", "operator"),
     list(itertools.product(SOURCES, ("any", "all"), ("op_=", "op_<>", "op_<", "op_>="))),
 )
-def test_quantified_comparisons(engine: Engine, source: str, kind: str, operator: str) -> None:
+def test_any_and_all_subqueries_match_per_row_evaluation(engine: Engine, source: str, kind: str, operator: str) -> None:
     right = Project(SOURCES[source], NUMBER)
     check(
         engine,
@@ -212,7 +212,7 @@ def test_a_scalar_subquery_of_two_rows_is_refused(engine: Engine) -> None:
             rows(engine, apply)
 
 
-def test_a_table_function_of_an_outer_column(engine: Engine) -> None:
+def test_a_table_function_may_use_an_outer_column(engine: Engine) -> None:
     numbers = TableFunction(
         function="generate_series", arguments=(lit(1), AGE), columns=(OutputColumn(70, "g", INTEGER),)
     )
@@ -221,7 +221,7 @@ def test_a_table_function_of_an_outer_column(engine: Engine) -> None:
     assert ordered([(row[0], row[-1]) for row in found]) == [(1, 1), (1, 1), (2, 3), (4, 10), (None, None)]
 
 
-def test_what_cannot_be_done_is_refused_by_name(engine: Engine) -> None:
+def test_outer_columns_below_a_full_join_are_refused_with_a_clear_error(engine: Engine) -> None:
     full = Join("full", EQUAL, PEOPLE.leaf, call("op_=", PETS[0], PEOPLE[0]))
     with pytest.raises(UnsupportedFeature, match="A FULL JOIN in a subquery"):
         rows(engine, Apply(kind="exists", left=PEOPLE.leaf, right=full, id=90, name="e"))

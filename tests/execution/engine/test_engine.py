@@ -1,4 +1,4 @@
-"""Every operator of a fragment gives the rows SQL says, NULLs included."""
+"""Every operator of a fragment returns the rows that SQL requires, including for NULLs."""
 
 from __future__ import annotations
 
@@ -128,7 +128,9 @@ def series(first: int, last: int, step: int = 1) -> TableFunction:
         (call("op_or", call("op_=", PEOPLE[0], lit(4)), call("op_=", PEOPLE[1], lit("y", TEXT))), ["y", "x"]),
     ],
 )
-def test_only_rows_for_which_the_predicate_is_true(engine: Engine, predicate: Expression, names: list[Any]) -> None:
+def test_a_filter_keeps_only_rows_whose_predicate_is_true(
+    engine: Engine, predicate: Expression, names: list[Any]
+) -> None:
     assert [row[1] for row in rows(engine, Filter(PEOPLE.leaf, predicate))] == names
 
 
@@ -152,11 +154,11 @@ def test_a_scans_filter_is_applied_exactly(engine: Engine) -> None:
         (SortKey(PEOPLE[1], nulls_first=True), [None, "x", "x", "y", "z"]),
     ],
 )
-def test_order_and_where_nulls_stand(engine: Engine, key: SortKey, names: list[Any]) -> None:
+def test_a_sort_honours_direction_and_null_placement(engine: Engine, key: SortKey, names: list[Any]) -> None:
     assert [row[1] for row in rows(engine, Sort(PEOPLE.leaf, (key,)))] == names
 
 
-def test_an_order_survives_what_is_computed_above_it(engine: Engine) -> None:
+def test_an_order_survives_the_projections_above_it(engine: Engine) -> None:
     ordered_rows = Sort(PEOPLE.leaf, (SortKey(PEOPLE[2], is_descending=True), SortKey(PEOPLE[1])))
     upper = Project(ordered_rows, (item(20, call("upper", PEOPLE[1], result=TEXT)),))
     again = Project(upper, (item(21, call("op_||", Column(20, "x20", TEXT), lit("!", TEXT), result=TEXT)),))
@@ -169,7 +171,9 @@ def test_an_order_survives_what_is_computed_above_it(engine: Engine) -> None:
     ("count", "offset", "expected"),
     [(lit(2, BIGINT), None, 2), (lit(None, BIGINT), lit(3, BIGINT), 2), (lit(0, BIGINT), None, 0), (None, None, 5)],
 )
-def test_limit_and_offset(engine: Engine, count: Any, offset: Any, expected: int) -> None:
+def test_limit_and_offset_select_the_right_number_of_rows(
+    engine: Engine, count: Any, offset: Any, expected: int
+) -> None:
     assert len(rows(engine, Limit(PEOPLE.leaf, count, offset))) == expected
 
 
@@ -195,14 +199,14 @@ def test_a_branch_not_taken_is_not_evaluated(engine: Engine) -> None:
     assert [row[0] for row in rows(engine, Project(PEOPLE.leaf, (item(20, guarded),)))] == [0, 10, None, 3, 0]
 
 
-def test_objects_are_built_and_taken_apart(engine: Engine) -> None:
+def test_objects_can_be_built_and_subscripted(engine: Engine) -> None:
     built = call("_map", lit("k", TEXT), PEOPLE[0], lit("o", TEXT), lit({"a": [1]}, OBJECT), result=OBJECT)
     part = call("subscript", built, lit("k", TEXT), result=INTEGER)
     found = rows(engine, Project(Limit(PEOPLE.leaf, lit(1, BIGINT)), (item(20, built), item(21, part))))
     assert found == [({"k": 1, "o": {"a": [1]}}, 1)]
 
 
-# --- errors of rows --------------------------------------------------------------------------------------------------
+# --- row errors ---
 
 
 @pytest.mark.parametrize(
@@ -217,7 +221,7 @@ def test_objects_are_built_and_taken_apart(engine: Engine) -> None:
         (call("sqrt", cast(call("op_-", lit(0), PEOPLE[0], result=INTEGER), DOUBLE), result=DOUBLE), errors.SQLParseError, "cannot take square root of a negative number"),
     ],
 )  # fmt: skip
-def test_a_row_that_fails_fails_the_query_in_our_words(
+def test_a_failing_row_fails_the_query_with_our_own_error_message(
     engine: Engine, expression: Expression, error: type[errors.CrateError], message: str
 ) -> None:
     with pytest.raises(error) as raised:
@@ -225,7 +229,7 @@ def test_a_row_that_fails_fails_the_query_in_our_words(
     assert raised.value.message == message
 
 
-def test_floats_do_not_fail(engine: Engine) -> None:
+def test_float_division_by_zero_gives_infinity(engine: Engine) -> None:
     zero = call("op_-", cast(PEOPLE[0], DOUBLE), cast(PEOPLE[0], DOUBLE), result=DOUBLE)
     quotient = call("op_/", cast(PEOPLE[0], DOUBLE), zero, result=DOUBLE)
     assert rows(engine, Project(Limit(PEOPLE.leaf, lit(1, BIGINT)), (item(20, quotient),))) == [(float("inf"),)]
@@ -266,12 +270,12 @@ DAYS = call("op_*", lit([0, 1, 0], INTERVAL), PEOPLE[0], result=INTERVAL)
         (aggregate("bool_and", call("op_>", PEOPLE[0], lit(0)), result=BOOLEAN), True),
     ],
 )  # fmt: skip
-def test_aggregates_of_all_rows(engine: Engine, expression: Any, expected: Any) -> None:
+def test_ungrouped_aggregates_return_the_expected_values(engine: Engine, expression: Any, expected: Any) -> None:
     ((found,),) = rows(engine, Aggregation(PEOPLE.leaf, (), (item(20, expression),)))
     assert found == pytest.approx(expected) if isinstance(expected, float) else found == expected
 
 
-def test_aggregates_of_nothing(engine: Engine) -> None:
+def test_aggregates_of_an_empty_input_return_their_defaults(engine: Engine) -> None:
     nothing = Filter(PEOPLE.leaf, call("op_isnull", lit(1)))
     items = (
         item(20, aggregate("count")),
@@ -284,7 +288,7 @@ def test_aggregates_of_nothing(engine: Engine) -> None:
     assert rows(engine, Aggregation(nothing, (item(25, PEOPLE[1]),), items)) == []
 
 
-def test_a_sum_that_overflows_is_an_error_and_one_that_only_would_on_the_way_is_not(engine: Engine) -> None:
+def test_a_sum_fails_only_if_its_final_result_overflows(engine: Engine) -> None:
     total = Aggregation(PEOPLE.leaf, (), (item(20, aggregate("sum", PEOPLE[2])),))
     with pytest.raises(errors.RowOverflow, match="long overflow"):
         rows(engine, total)
@@ -297,7 +301,7 @@ def test_a_sum_that_overflows_is_an_error_and_one_that_only_would_on_the_way_is_
     assert rows(engine, summed) == [(2**62 + 60,)]
 
 
-def test_groups_by_a_computed_key_and_null_is_a_group(engine: Engine) -> None:
+def test_grouping_works_on_computed_keys_and_null_is_a_group(engine: Engine) -> None:
     key = item(20, call("upper", PEOPLE[1], result=TEXT))
     grouped = Aggregation(PEOPLE.leaf, (key,), (item(21, aggregate("count")),))
     assert ordered(rows(engine, grouped)) == [("X", 2), ("Y", 1), ("Z", 1), (None, 1)]
@@ -340,13 +344,13 @@ def by_value(name: str, *arguments: Expression, result: DataType = INTEGER, **mo
         (by_value("lag", PEOPLE[0], result=INTEGER, ignores_nulls=True), [None, 1, 2, 2, 4]),
     ],
 )
-def test_window_functions(engine: Engine, function: Window, expected: list[Any]) -> None:
+def test_window_functions_return_the_expected_values(engine: Engine, function: Window, expected: list[Any]) -> None:
     calculated = WindowCalculation(PEOPLE.leaf, (item(20, function),))
     in_order = Sort(calculated, (SortKey(PEOPLE[2]), SortKey(PEOPLE[1])))
     assert [row[3] for row in rows(engine, in_order)] == expected
 
 
-def test_a_range_of_another_type_than_its_key_is_refused(engine: Engine) -> None:
+def test_a_range_offset_of_another_type_than_its_key_is_refused(engine: Engine) -> None:
     frame = Frame("range", FrameBound("preceding", lit([0, 1, 0], DataType("interval"))), FrameBound("current_row"))
     function = Window("sum", (PEOPLE[0],), BIGINT, order_by=(SortKey(PEOPLE[2]),), frame=frame)
     with pytest.raises(errors.SQLParseError, match="RANGE with an offset of type `interval`"):
@@ -369,14 +373,14 @@ SAME = call("op_=", PEOPLE[0], PETS[0])
         ("anti", [("y",), (None,)]),
     ],
 )  # fmt: skip
-def test_null_keys_never_meet(engine: Engine, kind: str, expected: list[Any]) -> None:
+def test_null_join_keys_never_match(engine: Engine, kind: str, expected: list[Any]) -> None:
     join = Join(kind, PEOPLE.leaf, PETS.leaf, SAME)
     columns = [PEOPLE[1]] if kind in ("semi", "anti") else [PEOPLE[1], PETS[1]]
     project = Project(join, tuple(Item(c.id, c.name, c) for c in columns))
     assert ordered(rows(engine, project)) == expected
 
 
-def test_joins_without_an_equality(engine: Engine) -> None:
+def test_nested_loop_joins_return_the_right_number_of_rows(engine: Engine) -> None:
     less = call("op_<", PEOPLE[0], PETS[0])
     assert len(rows(engine, Join("inner", PEOPLE.leaf, PETS.leaf, less))) == 7
     assert len(rows(engine, Join("left", PEOPLE.leaf, PETS.leaf, less))) == 8
@@ -394,7 +398,7 @@ def test_joins_without_an_equality(engine: Engine) -> None:
         ("except", [("y",), ("z",)]),
     ],
 )
-def test_set_operations_take_nulls_for_equal(engine: Engine, kind: str, expected: list[Any]) -> None:
+def test_set_operations_treat_nulls_as_equal(engine: Engine, kind: str, expected: list[Any]) -> None:
     few = Values(rows=((lit("x", TEXT),), (lit(None, TEXT),)), columns=(OutputColumn(30, "a", TEXT),))
     operation = SetOperation(
         kind=kind, children=(Project(PEOPLE.leaf, (item(31, PEOPLE[1]),)), few), columns=(OutputColumn(32, "b", TEXT),)
@@ -412,7 +416,7 @@ def test_a_thousand_operands_are_not_too_deep_for_the_engine(engine: Engine, kin
 
 
 def test_a_union_with_a_constant_column_can_be_ordered_by_it(engine: Engine) -> None:
-    """The engine's planner refuses this if it may sort the branches one by one."""
+    """The engine's planner rejects this if it is allowed to sort the branches separately."""
     first = Project(PEOPLE.leaf, (item(30, lit("a", TEXT)), item(31, PEOPLE[0]), item(32, PEOPLE[0])))
     second = Project(PEOPLE.leaf, (item(33, PEOPLE[1]), item(34, PEOPLE[0]), item(35, lit(7))))
     columns = (OutputColumn(36, "a", TEXT), OutputColumn(37, "b", INTEGER), OutputColumn(38, "c", INTEGER))
@@ -425,7 +429,7 @@ def test_a_union_with_a_constant_column_can_be_ordered_by_it(engine: Engine) -> 
 # --- rows from functions ---------------------------------------------------------------------------------------------
 
 
-def test_a_series_ends_at_the_largest_number(engine: Engine) -> None:
+def test_a_series_can_end_at_the_largest_bigint(engine: Engine) -> None:
     top = 2**63 - 1
     assert rows(engine, series(top - 1, top)) == [(top - 1,), (top,)]
     counted = Aggregation(
@@ -436,7 +440,7 @@ def test_a_series_ends_at_the_largest_number(engine: Engine) -> None:
     assert rows(engine, counted) == [(300_001, top)]
 
 
-def test_series_downwards_and_of_timestamps(engine: Engine) -> None:
+def test_series_can_descend_and_can_generate_timestamps(engine: Engine) -> None:
     assert rows(engine, series(3, 1, -1)) == [(3,), (2,), (1,)]
     assert rows(engine, series(1, 0)) == []
     months = TableFunction(
@@ -457,7 +461,7 @@ def test_unnest_pads_the_shorter_array(engine: Engine) -> None:
     assert rows(engine, unnest) == [(1, "a", 1), (2, "b", 2), (3, None, 3)]
 
 
-def test_sets_in_the_select_list_run_in_step(engine: Engine) -> None:
+def test_set_returning_functions_in_the_select_list_advance_together(engine: Engine) -> None:
     values = Values(
         rows=((lit([1, 2], INTEGERS),), (lit([], INTEGERS),), (lit(None, INTEGERS),)),
         columns=(OutputColumn(40, "a", INTEGERS),),
@@ -476,7 +480,9 @@ def test_sets_in_the_select_list_run_in_step(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize(("is_distinct", "expected"), [(False, [1, 2, 3, 4, 5]), (True, [0, 1, 2, 3])])
-def test_a_recursive_query_runs_until_nothing_comes(engine: Engine, is_distinct: bool, expected: list[int]) -> None:
+def test_a_recursive_query_runs_until_it_produces_no_new_rows(
+    engine: Engine, is_distinct: bool, expected: list[int]
+) -> None:
     number = Column(71, "n", INTEGER)
     next_number: Expression = call("op_+", number, lit(1), result=INTEGER)
     reference: Relation = RecursiveReference("r", (OutputColumn(71, "n", INTEGER),))
@@ -513,8 +519,8 @@ def test_evaluate_is_the_same_for_few_and_for_many_rows(engine: Engine, repeats:
 
 
 @pytest.mark.parametrize("count", [3, 3_000])
-def test_evaluate_knows_the_columns_of_excluded(engine: Engine, count: int) -> None:
-    """Their ids are negative."""
+def test_evaluate_supports_the_columns_of_excluded(engine: Engine, count: int) -> None:
+    """The columns of ``excluded`` have negative ids."""
     stored, proposed = (OutputColumn(key, "n", INTEGER) for key in (2, -2))
     given = rows_input((stored, proposed), [(n, 10 * n) for n in range(count)]).partitions[0][0]
     both = call("op_+", *(Column(column.id, "n", INTEGER) for column in (stored, proposed)), result=INTEGER)
@@ -566,7 +572,7 @@ def test_a_hash_does_not_change_between_processes() -> None:
 GOLDEN_TARGETS = [[54039], [35562], [401674]]
 
 
-def test_a_join_too_large_for_its_memory_is_done_by_sorting(tmp_path: Path) -> None:
+def test_a_join_that_exceeds_its_memory_falls_back_to_a_merge_join(tmp_path: Path) -> None:
     small = Engine(memory_bytes=64 * 1024 * 1024, spill_path=tmp_path, partitions=2)
     left = (OutputColumn(1, "a", BIGINT), OutputColumn(2, "b", TEXT))
     right = (OutputColumn(3, "a", BIGINT), OutputColumn(4, "b", TEXT))
@@ -598,7 +604,7 @@ def test_a_join_too_large_for_its_memory_is_done_by_sorting(tmp_path: Path) -> N
     small.close()
 
 
-def test_a_fragment_can_be_read_as_sql(engine: Engine) -> None:
+def test_explain_returns_the_sql_of_a_fragment(engine: Engine) -> None:
     grouped = Aggregation(
         Filter(PEOPLE.leaf, call("op_<", PEOPLE[0], lit(3))), (item(20, PEOPLE[1]),), (item(21, aggregate("count")),)
     )

@@ -1,5 +1,7 @@
-"""The vectorised engine and the row-by-row evaluation in Python are twins: for every function and cast that the engine
-computes with SQL or an Arrow kernel of its own, both give the same values and fail alike, over edge values of every type.
+"""The vectorized engine agrees with row-by-row evaluation in Python.
+
+For every function and cast that the engine computes with its own SQL or an Arrow kernel, both return the same values
+and raise the same errors, over the edge values of every type.
 """
 
 from __future__ import annotations
@@ -86,7 +88,10 @@ async def computed(engine: Engine, expression: Expression, given: FragmentInput)
 
 
 def compare(engine: Engine, expression: Expression, types: tuple[DataType, ...]) -> None:
-    """Rows that succeed are computed together; each row that fails, alone."""
+    """Assert that the engine agrees with Python.
+
+    Rows that succeed are evaluated together, and each failing row alone.
+    """
     columns = tuple(OutputColumn(number, f"x{number}", kind) for number, kind in enumerate(types, 1))
     rows = list(itertools.product(*(values_of(kind) for kind in types)))
     wanted = [expected(expression, dict(enumerate(row, 1))) for row in rows]
@@ -112,7 +117,7 @@ def calls() -> Iterator[tuple[Declaration, tuple[DataType, ...], DataType]]:
             continue
         for signature in declaration.signatures:
             if CONSTRUCTED in signature.parameters:
-                continue  # held against PostgreSQL in tests/postgres/scripts
+                continue  # compared with PostgreSQL in tests/postgres/scripts
             variables = any(p.kind.startswith("$") for p in signature.parameters)
             for kind in KINDS if variables else (TEXT,):
                 types = tuple(kind if p.kind.startswith("$") else p for p in signature.parameters)
@@ -192,7 +197,7 @@ UNITS = ("second", "Minute", "hour", "day", "week", "month", "quarter", "year")
 
 @pytest.mark.parametrize("unit", UNITS)
 @pytest.mark.parametrize("source", [TIMESTAMP, TIMESTAMPTZ, DATE])
-def test_a_known_unit_is_truncated_alike(engine: Engine, unit: str, source: DataType) -> None:
+def test_date_trunc_with_a_constant_unit_agrees_with_python(engine: Engine, unit: str, source: DataType) -> None:
     call = Call("date_trunc", (Literal(unit, TEXT), Column(1, "x1", source)), TIMESTAMPTZ)
     compare(engine, call, (source,))
 
@@ -218,11 +223,13 @@ PATTERNS = (
 
 @pytest.mark.parametrize("pattern", PATTERNS)
 @pytest.mark.parametrize(("replacement", "flags"), [("<$1>", ""), ("-", "g"), ("\\$0", "g"), ("$9", "")])
-def test_a_known_pattern_is_replaced_alike(engine: Engine, pattern: str, replacement: str, flags: str) -> None:
+def test_regexp_replace_with_a_constant_pattern_agrees_with_python(
+    engine: Engine, pattern: str, replacement: str, flags: str
+) -> None:
     arguments = (Column(1, "x1", TEXT), *(Literal(part, TEXT) for part in (pattern, replacement, flags)))
     compare(engine, Call("regexp_replace", arguments, TEXT), (TEXT,))
 
 
 @pytest.mark.parametrize("pattern", PATTERNS)
-def test_a_known_pattern_matches_alike(engine: Engine, pattern: str) -> None:
+def test_matching_a_constant_pattern_agrees_with_python(engine: Engine, pattern: str) -> None:
     compare(engine, Call("op_~", (Column(1, "x1", TEXT), Literal(pattern, TEXT)), BOOLEAN), (TEXT,))

@@ -1,4 +1,4 @@
-"""Kernels that need constant arguments, or many rows, against the row functions."""
+"""Kernels that need constant arguments or many rows agree with the row functions."""
 
 import random
 
@@ -13,7 +13,7 @@ from cratepy.model.types import INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ
 from tests.execution.engine.test_functions import computed, expected
 
 CHANCE = random.Random(1)
-#: Around changes of the clocks in Berlin and on Lord Howe Island, and anywhere.
+#: Times around daylight saving changes in Berlin and on Lord Howe Island, and random ones.
 TIMES = [
     None,
     *(at + step * 1_799_999 for at in (1711846800000, 1729990800000, 1712415600000) for step in range(-60, 60)),
@@ -55,16 +55,16 @@ def check(engine, expression, values):
         call("date_bin", TIMESTAMPTZ, Literal([0, 1, 7], INTERVAL), TIME, Literal(-12345, TIMESTAMPTZ)),
     ],
 )
-def test_times(engine, expression):
+def test_time_kernels_agree_with_the_row_functions(engine, expression):
     check(engine, expression, TIMES)
 
 
-def test_equal_rows_get_equal_values(engine):
+def test_repeated_values_give_the_same_results_as_row_by_row_evaluation(engine):
     for expression in (call("initcap", TEXT, WORD), call("concat_ws", TEXT, "-", WORD, "z")):
         check(engine, expression, ["", None, "a b", "longer than a view is", "longer than a view"] * 100)
 
 
-def test_patterns_mean_the_same_to_the_engine(engine):
+def test_regexp_replace_in_the_engine_agrees_with_python_on_random_patterns(engine):
     chance = random.Random(2)
     atoms = ["a", "b*", "/", ".", ".*", ".+?", "[^/]+", "[a-b]?", "(a|ab)", "(.*)", "(?:b/)?", "(b)?", r"\."]
     texts = ["".join(chance.choices("aab/.é", k=chance.randrange(6))) for _ in range(60)] + ["a\n", "a\nb", "a\r", None]

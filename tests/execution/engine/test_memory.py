@@ -1,4 +1,6 @@
-"""What functions make of a batch of rows has a bound: smaller batches below it, an error above it, and nothing left behind."""
+"""A function's result for one batch has a size limit: batches shrink to fit it, larger results fail, and no memory
+leaks.
+"""
 
 from __future__ import annotations
 
@@ -58,20 +60,20 @@ def at_once(engine: Engine, relation: Relation, counts: list[int]) -> list[Any]:
 
 
 @pytest.mark.parametrize("length", [1_000, 100_000])
-def test_rows_of_long_texts_are_taken_in_smaller_batches(engine: Engine, length: int) -> None:
-    """8,192 rows of 1 kB are too much at once, 128 are not; of 100 kB there may be four."""
+def test_rows_with_long_strings_are_processed_in_shorter_batches(engine: Engine, length: int) -> None:
+    """8,192 rows of 1 kB exceed the limit and 128 do not. Only four rows of 100 kB fit."""
     counts = [length - number % 7 for number in range(2_000 if length == 1_000 else 150)]
     for run in (streamed, at_once):
         assert run(engine, longest(), counts) == [(length, len(counts))]
 
 
-def test_one_text_above_the_bound_is_an_error_that_names_it(engine: Engine) -> None:
+def test_a_single_string_above_the_limit_fails_with_an_error_that_names_the_limit(engine: Engine) -> None:
     for run in (streamed, at_once):
         with pytest.raises(CircuitBreaking, match=r"^Allocating memory for job job failed: .* limit of 1048576 bytes"):
             run(engine, longest(), [5, 2_000_000, 5])
 
 
-def test_a_few_rows_computed_without_the_engine_have_the_same_bound(engine: Engine) -> None:
+def test_rows_evaluated_in_python_have_the_same_size_limit(engine: Engine) -> None:
     (batch,) = given([600_000, 600_000]).partitions[0]
     with pytest.raises(CircuitBreaking, match="limit of 1048576 bytes"):
         engine.evaluate((item(2, repeated()),), batch, CONTEXT)
@@ -79,8 +81,8 @@ def test_a_few_rows_computed_without_the_engine_have_the_same_bound(engine: Engi
     assert engine.evaluate((item(2, repeated()),), batch, CONTEXT).num_rows == 2
 
 
-def test_a_failed_fragment_leaves_no_memory_behind(engine: Engine) -> None:
-    """Its stream holds what it has of the engine's pool: as long as it is there, others have nothing."""
+def test_a_failed_fragment_releases_its_memory(engine: Engine) -> None:
+    """While the failed stream is alive it holds its share of the engine's pool, and other fragments get none."""
     collected = item(3, aggregate("array_agg", repeated(), result=array_of(TEXT)))
     relation = Aggregation(ExchangeInput(0, COLUMNS), (), (collected,))
     engine.prepare()
@@ -101,7 +103,7 @@ def test_large_constants_are_not_kept_in_plans() -> None:
     assert fold([small, large, length]) == [lit("x" * 100, TEXT), large, lit(1_000_000)]
 
 
-def test_constants_of_a_statement_have_a_bound(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_constants_of_a_statement_have_a_size_limit(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "RESULT_ROW_BYTES_MAX", 500_000)
     texts = [call("repeat", lit("x", TEXT), lit(100_000 + number), result=TEXT) for number in range(6)]
     assert [len(value) for value in constant_values(texts[:4], CONTEXT)] == [100_000, 100_001, 100_002, 100_003]

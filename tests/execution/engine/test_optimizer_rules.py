@@ -12,7 +12,10 @@ from cratepy.execution.engine.sessions import SessionKind, Sessions, Way
 
 
 def rules_that_run(session: SessionContext) -> tuple[set[str], set[str]]:
-    """Returns the logical and the physical rules; EXPLAIN VERBOSE has a row for each, even if it changes nothing."""
+    """Return the session's logical and physical rules.
+
+    EXPLAIN VERBOSE has a row for each, even if it changes nothing.
+    """
     steps = [row["plan_type"] for row in session.sql("EXPLAIN VERBOSE SELECT 1").to_pylist()]
     steps = steps[steps.index("analyzed_logical_plan") :]
     logical, physical = (

@@ -1,4 +1,7 @@
-"""Kernels take the usual rows and leave the odd ones: over random values of both sorts, the engine gives exactly what the row functions give."""
+"""Kernels handle common values and leave unusual ones to the row functions.
+
+On a random mix, the engine's results equal the row functions' exactly.
+"""
 
 import math
 import os
@@ -35,7 +38,7 @@ PATTERNS = int(os.environ.get("PATTERNS", "60"))
 
 
 def one_of(*makers):
-    """Each is a value or a function of the generator."""
+    """Return a generator that picks one of ``makers``, each a value or a function of the random generator."""
     return lambda r: maker(r) if callable(maker := r.choice(makers)) else maker
 
 
@@ -105,7 +108,7 @@ CASTS = [
     *((DOUBLE, target, DOUBLES) for target in (TEXT, REAL, INTEGER, BIGINT, numeric(10, 2), numeric(38, 0))),
 ]
 TEXTS, NUMBERS = array_of(TEXT), array_of(INTEGER)
-#: A function and for each argument its type, and a constant or what makes its values.
+#: A function and, for each argument, its type and either a constant or a generator of its values.
 CALLS = [
     *((name, (TEXT, WORDS), (INTEGER, 7), (TEXT, "ä")) for name in ("lpad", "rpad")),
     ("trim", (TEXT, WORDS), (TEXT, "a ")),
@@ -144,7 +147,9 @@ CALLS = [
 
 
 def check(engine, expression, arguments, seed=0):
-    """Gives the share of the rows that were computed in Python."""
+    """Assert that the engine agrees with the row function, and return the fraction of rows that were evaluated in
+    Python.
+    """
     r = random.Random(seed)
     columns = tuple(OutputColumn(n, f"x{n}", kind) for n, (kind, given) in enumerate(arguments) if callable(given))
     rows = [[arguments[column.id][1](r) for column in columns] for _ in range(ROWS)]
@@ -178,25 +183,25 @@ def call_of(name, arguments):
 
 @pytest.mark.parametrize("is_try", [False, True])
 @pytest.mark.parametrize(("source", "target", "values"), CASTS, ids=lambda one: getattr(one, "name", ""))
-def test_casts(engine, source, target, values, is_try):
+def test_cast_kernels_agree_with_the_row_functions_and_handle_most_rows(engine, source, target, values, is_try):
     assert check(engine, Cast(Column(0, "x", source), target, is_try=is_try), [(source, values)]) < 0.4
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call[0])
-def test_calls(engine, call):
+def test_function_kernels_agree_with_the_row_functions_and_handle_most_rows(engine, call):
     assert check(engine, call_of(call[0], call[1:]), call[1:]) < 0.4
 
 
-def test_a_text_that_is_too_long_is_cut_only_if_that_was_asked_for(engine):
+def test_an_overlong_string_is_truncated_only_by_an_explicit_cast(engine):
     check(engine, Cast(Column(0, "x", TEXT), DataType("text", length=9), is_implicit=True), [(TEXT, WORDS)])
 
 
-def test_a_day_that_there_is_not(engine):
+def test_casting_nonexistent_dates_agrees_with_the_row_function(engine):
     values = mostly(iso, "2023-02-29", "2024-01-01 24:00:00", "2024-01-01 23:59:60")
     check(engine, Cast(Column(0, "x", TEXT), TIMESTAMP, is_try=True), [(TEXT, values)])
 
 
-def test_the_seconds_between_two_times(engine):
+def test_the_epoch_of_a_timestamp_difference_agrees_with_the_row_function(engine):
     times = [(TIMESTAMP, MOMENTS), (TIMESTAMP, MOMENTS)]
     assert check(engine, Call("extract_epoch", (call_of("op_-", times),), DOUBLE), times) < 0.4
 
@@ -234,7 +239,7 @@ PATTERN_CALLS = [
 
 
 @pytest.mark.parametrize("call", PATTERN_CALLS, ids=" ".join)
-def test_random_patterns(engine, call):
+def test_regex_kernels_agree_with_the_row_functions_on_random_patterns(engine, call):
     r, shares = random.Random(" ".join(call)), []
     for seed in range(PATTERNS):
         arguments = [(TEXT, WORDS), *((TEXT, one) for one in (pattern_of(r), *call[1:]))]

@@ -1,4 +1,6 @@
-"""Known arrays beside columns: the same answers as row by row, and memory that does not grow with rows × elements."""
+"""Comparing a column with a constant array agrees with row-by-row evaluation, and its memory does not grow with rows ×
+elements.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,9 @@ def evaluated(engine: Engine, expression: Expression, values: list[Any], data_ty
 @pytest.mark.parametrize("symbol", ["=", "<>", "<", "<=", ">", ">="])
 @pytest.mark.parametrize("word", ["any", "all"])
 @pytest.mark.parametrize("data_type", list(VALUES), ids=lambda data_type: data_type.name)
-def test_the_engine_answers_as_the_row_function(word: str, symbol: str, data_type: DataType, tmp_path: Path) -> None:
+def test_any_and_all_in_the_engine_agree_with_the_row_function(
+    word: str, symbol: str, data_type: DataType, tmp_path: Path
+) -> None:
     engine = Engine(memory_bytes=2**28, spill_path=tmp_path, partitions=2)
     values = VALUES[data_type] * 50
     for array in ARRAYS[data_type]:
@@ -52,7 +56,7 @@ def test_the_engine_answers_as_the_row_function(word: str, symbol: str, data_typ
     engine.close()
 
 
-def test_a_long_in_list_is_a_set(tmp_path: Path) -> None:
+def test_a_long_in_list_is_evaluated_as_a_set_lookup(tmp_path: Path) -> None:
     engine = Engine(memory_bytes=2**28, spill_path=tmp_path, partitions=2)
     items = tuple(Literal(i * 2, BIGINT) for i in range(50_000))
     found = evaluated(engine, InList(Column(1, "x", BIGINT), items), [4, 5, None] * 200, BIGINT)

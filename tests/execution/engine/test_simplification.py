@@ -1,7 +1,7 @@
-"""The engine rewrites conditions before it computes them, and NULL must survive that.
+"""The engine's simplification of conditions preserves NULL semantics.
 
-Twins: random trees of comparisons, lists, arithmetic and logic over the same few columns, computed by the engine for a batch
-and in Python row by row. Few columns and few values make parts that a rewrite can join or cancel.
+Random trees of comparisons, lists, arithmetic and logic are evaluated by the engine for a batch and in Python row by
+row. Using few columns and few values produces subexpressions that a rewrite can merge or cancel.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ BATCH = pa.RecordBatch.from_arrays(
 
 
 class Grammar:
-    """Makes expressions of a type, smaller ones inside."""
+    """Generates random nested expressions of a given type."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)

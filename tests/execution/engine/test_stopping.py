@@ -1,7 +1,7 @@
 """Whatever a fragment is doing, leaving its scope frees the CPU.
 
-Each test opens a fragment that would run for minutes, lets it run for a moment of the process's CPU time, leaves the scope,
-allows a tenth of a second of settling and then measures the CPU time the process spends while nothing is asked of it.
+Each test opens a fragment that would run for minutes, lets it use a little CPU time, leaves the scope, and then
+measures the CPU time that the process uses while it should be idle.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ from cratepy.model.relations import (
 )
 from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, TEXT
 
-#: What the process may burn in a quarter of a second once the fragment has been left.
+#: The CPU time that the process may use in a quarter of a second after the fragment was stopped.
 IDLE_CPU_S_MAX = 0.05
 WATCHED_S = 0.25
-#: Looks until then: the fragments here would take hours, so that a machine with other work is no reason to be strict.
+#: How many measurements to try. The fragments would run for hours, so a generous limit tolerates a busy machine.
 LOOKS_MAX = 20
 ROWS = 400_000
 CONTEXT = StatementContext(job_id="job", handler_id="node", user="crate", text="", now_ms=0)
@@ -52,7 +52,7 @@ def column(number: int) -> Column:
 
 
 def leaf(first: int) -> ExchangeInput:
-    """Two columns: unique numbers, and numbers below ten."""
+    """Return a leaf with two columns: unique numbers, and numbers below ten."""
     return ExchangeInput(0, (OutputColumn(first, "x", BIGINT), OutputColumn(first + 1, "y", BIGINT)))
 
 
@@ -199,7 +199,7 @@ FRAGMENTS: dict[str, Relation] = {
 }
 
 
-#: So few rows that joins are checked at their sides; these take long all the same.
+#: So few rows that the cancellation checks go on the join's sides. These fragments still run for a long time.
 SMALL_ROWS = 30_000
 LONG_EVEN_IF_SMALL = (
     "three-way cross join",
@@ -219,14 +219,14 @@ def inputs_of(relation: Relation, rows: int = ROWS) -> list[FragmentInput]:
 
 
 async def burn(seconds: float) -> None:
-    """Let the engine work until the process has used the CPU time, or for as long in real time."""
+    """Let the engine work until the process has used this much CPU time, or this much real time has passed."""
     used, started = time.process_time(), trio.current_time()
     while time.process_time() - used < seconds and trio.current_time() - started < seconds:  # noqa: ASYNC110 (CPU time has no event)
         await trio.sleep(0.01)
 
 
 async def becomes_idle() -> bool:
-    """Whether the process stops burning CPU time."""
+    """Return True if the process stops using CPU time."""
     for _ in range(LOOKS_MAX):
         before = time.process_time()
         await trio.sleep(WATCHED_S)
@@ -252,7 +252,7 @@ def test_leaving_the_scope_frees_the_cpu(name: str, rows: int, tmp_path: Path) -
     engine.close()
 
 
-def test_a_result_nobody_reads_stops_the_engine(tmp_path: Path) -> None:
+def test_an_unread_result_pauses_the_engine(tmp_path: Path) -> None:
     engine = Engine(memory_bytes=256 * 1024 * 1024, spill_path=tmp_path, partitions=2)
 
     async def main() -> bool:

@@ -160,7 +160,7 @@ def test_lead_and_lag_skip_nulls(engine: Engine, offset: Any) -> None:
 
 @pytest.fixture
 def evaluations(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """Records the number of rows of each call of an evaluator for an aggregate."""
+    """Record the number of rows in each call of an aggregate's evaluator."""
     rows: list[int] = []
 
     def counted(function: str, arguments: Any, *more: Any) -> Any:
@@ -171,13 +171,13 @@ def evaluations(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return rows
 
 
-def test_many_partitions_take_one_call_of_python(engine: Engine, evaluations: list[int]) -> None:
+def test_many_partitions_need_only_one_python_call(engine: Engine, evaluations: list[int]) -> None:
     table = random_table(600, 300)
     compute(engine, [over("sum", table[X], frame=FRAMES[0], table=table)], table)
     assert evaluations == [600]
 
 
-def test_more_rows_than_the_memory_holds_are_streamed_unless_the_frames_are_huge(
+def test_rows_that_exceed_the_memory_are_streamed_unless_the_frames_are_huge(
     tmp_path: Path, evaluations: list[int]
 ) -> None:
     values = [(i, 0, 0, 1e18 if i % 1000 == 0 else 1.0) for i in range(26_000)]

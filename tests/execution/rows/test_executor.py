@@ -1,4 +1,4 @@
-"""Queries over a few rows without the engine: which, and that the answer is the one the engine gives."""
+"""The Python row executor: which queries it runs, and that its results equal the engine's."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def shown(rows: list[tuple[object, ...]]) -> list[str]:
 
 
 @pytest.mark.parametrize("relation", QUERIES)
-def test_the_answer_is_the_engines(relation: Relation, tmp_path: Path) -> None:
+def test_results_equal_those_of_the_engine(relation: Relation, tmp_path: Path) -> None:
     import trio
 
     engine = Engine(memory_bytes=64 * MIB, spill_path=tmp_path, partitions=1)
@@ -172,11 +172,11 @@ def test_the_answer_is_the_engines(relation: Relation, tmp_path: Path) -> None:
         Aggregation(RECEIVED, (), (Item(40, "count", Aggregate("count", (), BIGINT, filter=TRUE)),)),
     ],
 )
-def test_what_does_more_is_for_the_engine(relation: Relation) -> None:
+def test_unsupported_operators_are_left_to_the_engine(relation: Relation) -> None:
     assert few_rows(relation, [given()], CONTEXT) is None
 
 
-def test_what_is_computed_from_an_operator_of_the_engine_is_the_engines_too() -> None:
+def test_an_operator_above_one_that_needs_the_engine_is_left_to_the_engine_too() -> None:
     largest = Aggregation(scan(), (), (Item(40, "max", Aggregate("max", (N,), BIGINT)),))
     doubled = Item(41, "doubled", Call("op_*", (Column(40, "max", BIGINT), big(2)), BIGINT))
     for rows in (None, 0):
@@ -186,21 +186,21 @@ def test_what_is_computed_from_an_operator_of_the_engine_is_the_engines_too() ->
         assert few_rows(scan(chance), [given(rows)], CONTEXT) is None
 
 
-def test_many_rows_are_for_the_engine() -> None:
+def test_many_rows_are_left_to_the_engine() -> None:
     assert few_rows(scan(call("=", N, big(1))), [given(1_000)], CONTEXT) is None
     assert few_rows(Aggregation(scan(), (), (Item(40, "count", COUNT),)), [given(1_000)], CONTEXT) == [(1_000,)]
     counted = Aggregation(scan(call("=", N, big(1))), (), (Item(40, "count", COUNT),))
     assert few_rows(counted, [given(1_000)], CONTEXT) is None
 
 
-def test_sums_of_nothing_are_null_and_those_that_do_not_fit_are_for_the_engine() -> None:
+def test_an_empty_sum_is_null_and_an_overflowing_sum_is_left_to_the_engine() -> None:
     total = Aggregation(RECEIVED, (), (Item(40, "sum", Aggregate("sum", (N,), BIGINT)),))
     assert few_rows(total, [given(0)], CONTEXT) == [(None,)]
     largest = [(2**63 - 1, *ROWS[1][1:])] * 2
     assert few_rows(total, [FragmentInput(RECEIVED.columns, [[batch_of_rows(largest, COLUMNS)]])], CONTEXT) is None
 
 
-def test_only_rows_that_are_given_are_computed() -> None:
+def test_only_the_rows_within_the_limit_are_evaluated() -> None:
     item = Item(30, "quotient", Call("op_/", (big(1), Call("op_-", (N, big(1)), BIGINT)), BIGINT))
     assert few_rows(Project(Limit(scan(), big(1), big(1)), (item,)), [given()], CONTEXT) == [(1,)]
     with pytest.raises(RowDivisionByZero):

@@ -1,4 +1,7 @@
-"""Which relations are the elements of arrays as they are, and their rows; the corpus compares them with the engine's."""
+"""Which relations only unnest constant arrays, and the rows they yield.
+
+The SQL corpus compares those rows with the engine's.
+"""
 
 from __future__ import annotations
 
@@ -38,12 +41,12 @@ def _rows(relation: Relation, *parameters: Any) -> list[list[dict[str, Any]]] | 
         ),
     ],
 )
-def test_elements_of_arrays_are_rows_and_shorter_arrays_are_padded(relation: Relation) -> None:
+def test_array_elements_become_rows_and_shorter_arrays_are_padded(relation: Relation) -> None:
     assert _rows(relation, [1, 2], ["x"]) == [[{"c1": 1, "c2": "x"}, {"c1": 2, "c2": None}]]
     assert _rows(relation, [], None) == []
 
 
-def test_integers_get_the_wider_type_that_a_column_wants() -> None:
+def test_integers_are_widened_to_the_column_type() -> None:
     wider = Project(UNNEST, (Item(3, "a", Cast(COLUMN, BIGINT)), OTHER))
     context = statement("n1", parameters=([1], []))
     found = unnested_arrays(wider, context)
@@ -56,11 +59,11 @@ def test_integers_get_the_wider_type_that_a_column_wants() -> None:
     "expression",
     [Cast(COLUMN, SMALLINT), Cast(COLUMN, TEXT), Literal(1, INTEGER), Call("op_add", (COLUMN, COLUMN), INTEGER)],
 )
-def test_what_is_computed_of_elements_is_left_to_the_engine(expression: Expression) -> None:
+def test_expressions_over_elements_are_left_to_the_engine(expression: Expression) -> None:
     assert _rows(Project(UNNEST, (Item(3, "a", expression), OTHER)), [1], []) is None
 
 
-def test_nested_arrays_and_numbered_rows_are_left_to_the_engine() -> None:
+def test_nested_arrays_and_with_ordinality_are_left_to_the_engine() -> None:
     nested = TableFunction(function="unnest", arguments=(Parameter(0, array_of(array_of(INTEGER))),), columns=(A,))
     assert _rows(nested, [[1], [2]]) is None
     numbered = TableFunction(
@@ -69,12 +72,12 @@ def test_nested_arrays_and_numbered_rows_are_left_to_the_engine() -> None:
     assert _rows(numbered, [1]) is None
 
 
-def test_an_array_that_is_not_asked_for_is_left_to_the_engine() -> None:
-    """It may be the longest."""
+def test_an_unselected_array_is_left_to_the_engine() -> None:
+    """The unselected array may be the longest, and so determine the number of rows."""
     assert _rows(Project(UNNEST, (Item(1, "a", COLUMN),)), [1], ["x", "y"]) is None
 
 
-def test_a_value_that_does_not_fit_is_left_for_the_engine_to_tell() -> None:
+def test_an_out_of_range_value_is_left_for_the_engine_to_report() -> None:
     assert _rows(UNNEST, [2**40], []) is None
 
 

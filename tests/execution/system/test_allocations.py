@@ -1,4 +1,4 @@
-"""sys.allocations says why a copy is not on a node, or has to leave it."""
+"""sys.allocations explains why a shard copy is unassigned or has to move."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ def _set(state: ClusterState, name: str, value: str) -> ClusterState:
     return next_version(apply(state, SetClusterSettings(settings={f"cluster.routing.allocation.{name}": value})))
 
 
-def test_all_is_well() -> None:
+def test_started_copies_have_no_explanation() -> None:
     assert {(row["current_state"], row["explanation"], row["decisions"]) for row in _rows(_table(1))} == {
         ("STARTED", None, None)
     }
 
 
-def test_a_replica_without_a_node_says_what_speaks_against_each() -> None:
+def test_an_unassigned_replica_lists_the_reasons_against_each_node() -> None:
     (_, _, missing) = _rows(_table(2))
     assert missing["explanation"] == "cannot allocate because allocation is not permitted to any of the nodes"
     assert [(one["node_name"], one["explanations"]) for one in missing["decisions"]] == [
@@ -67,18 +67,18 @@ def test_a_replica_without_a_node_says_what_speaks_against_each() -> None:
         (with_nodes(_table(0), node("b")), "it waits for a node with its data"),
     ],
 )
-def test_the_reason_is_told(state: ClusterState, explanation: str) -> None:
+def test_the_explanation_gives_the_reason(state: ClusterState, explanation: str) -> None:
     told = [row["explanation"] or "" for row in _rows(state)]
     assert any(explanation.replace("\\", "") in one for one in told), told
 
 
-def test_a_shard_without_a_primary_says_how_to_promote_an_older_copy() -> None:
+def test_a_shard_without_a_primary_explains_how_to_promote_a_stale_copy() -> None:
     found = CopiesFound("b", (FoundCopy(table_uuid="uuid-t", shard=0, allocation_id="old"),))
     primary, _ = _rows(apply(with_nodes(_table(0), node("b")), found))
     assert "PROMOTE REPLICA SHARD 0 ON 'b' WITH (accept_data_loss = true)" in primary["explanation"]
 
 
-def test_a_move_is_told() -> None:
+def test_a_relocation_is_explained_on_both_copies() -> None:
     state = next_version(apply(_table(0), DiskFilled("a", "high")))
     state = next_version(apply(state, MoveCopies(tuple(next_moves(state)))))
     assert [row["explanation"] for row in _rows(state)] == [
@@ -87,7 +87,7 @@ def test_a_move_is_told() -> None:
     ]
 
 
-def test_the_setting_of_a_table_counts_before_that_of_the_cluster() -> None:
+def test_a_table_setting_overrides_the_cluster_setting() -> None:
     state = _set(_table(0), "enable", "none")
     table = AlterTableSettings(
         name=RelationName("doc", "t"), settings={"routing.allocation.enable": "all", "number_of_replicas": "1"}

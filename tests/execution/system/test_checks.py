@@ -1,4 +1,4 @@
-"""Every check passes where all is well and fails for its own reason, and needs no master to say so."""
+"""Every check passes on a healthy cluster, fails for its own reason, and works without a master."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ GB = 1 << 30
 
 
 def cluster(*ids: str, voters: int | None = None, zones: str = "", versions: str = "") -> ClusterState:
-    """Nodes with a zone letter and a version digit each."""
+    """Return a cluster state whose nodes each have a zone letter and a version digit."""
     nodes = [
         replace(
             node(node_id),
@@ -57,7 +57,7 @@ def failed_of_node(
     return [check.id for check in checks if not check.passed]
 
 
-def test_a_lone_node_and_three_nodes_are_well() -> None:
+def test_clusters_of_one_and_three_nodes_pass_all_checks() -> None:
     assert failed(cluster("a")) == {}
     assert failed(cluster("a", "b", "c")) == {}
     assert failed(replace(cluster("a", "b", "c"), master_id=None)) == {}
@@ -66,7 +66,7 @@ def test_a_lone_node_and_three_nodes_are_well() -> None:
     ]  # fmt: skip
 
 
-def test_tables_with_a_thousand_partitions_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_table_with_too_many_partitions_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checks, "PARTITIONS_RECOMMENDED_MAX", 2)
     table = replace(definition(), partitioned_by=("b",))
     state = apply(THREE, CreateTable(definition=table))
@@ -77,12 +77,12 @@ def test_tables_with_a_thousand_partitions_are_told(monkeypatch: pytest.MonkeyPa
     assert "should not be greater than 2" in failed(state)[2]
 
 
-def test_two_nodes_are_no_better_than_one() -> None:
+def test_a_cluster_of_two_nodes_fails_the_voter_checks() -> None:
     assert "should have at least 3 voting nodes" in failed(cluster("a", "b", voters=1))[103]
     assert set(failed(cluster("a", "b", voters=2))) == {101, 103}
 
 
-def test_an_even_number_of_voters_and_more_than_nine_are_told() -> None:
+def test_an_even_number_of_voters_and_more_than_nine_are_reported() -> None:
     assert "voting nodes (4) should be odd" in failed(cluster(*"abcd"))[101]
     assert set(failed(cluster(*"abcdefghijk"))) == {102}
     assert failed(cluster(*"abcdefghijk", voters=9)) == {}
@@ -91,15 +91,15 @@ def test_an_even_number_of_voters_and_more_than_nine_are_told() -> None:
 def test_zones_must_be_on_all_nodes_and_none_may_hold_a_majority_of_the_voters() -> None:
     assert failed(cluster(*"abc", zones="xyz")) == {}
     assert failed(cluster(*"abcde", zones="xxyyz")) == {}
-    assert failed(cluster(*"abc", zones="xxy"))[104].endswith("Without zone x there is none.")
-    assert failed(cluster(*"abc", zones="x-y"))[104].endswith("No zone has: b.")
+    assert failed(cluster(*"abc", zones="xxy"))[104].endswith("Losing zone x leaves no majority.")
+    assert failed(cluster(*"abc", zones="x-y"))[104].endswith("Nodes without a zone: b.")
 
 
-def test_nodes_of_several_versions_are_told() -> None:
+def test_mixed_node_versions_are_reported() -> None:
     assert failed(cluster(*"abc", versions="121"))[105].endswith(": 1.1, 1.2.")
 
 
-def test_watermarks_are_those_of_the_settings() -> None:
+def test_watermark_checks_follow_the_cluster_settings() -> None:
     assert failed_of_node(THREE) == []
     assert failed_of_node(THREE, free=14 * GB) == [6]
     assert failed_of_node(THREE, free=9 * GB) == [5, 6]
@@ -125,16 +125,16 @@ def test_watermarks_are_those_of_the_settings() -> None:
         ("15", 14, True),
     ],
 )
-def test_a_watermark_is_a_share_used_or_bytes_free(watermark: str, free: int, is_over: bool) -> None:
+def test_a_watermark_is_a_used_fraction_or_free_bytes(watermark: str, free: int, is_over: bool) -> None:
     assert is_above(watermark, total=100, free=free) is is_over
 
 
-def test_a_node_near_its_limit_of_shards_is_told() -> None:
+def test_a_node_near_its_shard_limit_is_reported() -> None:
     state = created(with_nodes(ClusterState(), node("a")), shards=9)
     assert failed_of_node(apply(state, SetClusterSettings(settings={"cluster.max_shards_per_node": 10}))) == [8]
     assert failed_of_node(apply(state, SetClusterSettings(settings={"cluster.max_shards_per_node": 11}))) == []
 
 
-def test_a_bad_disk_and_directories_of_no_table_are_told() -> None:
+def test_a_failing_disk_dangling_directories_and_a_missing_reserve_are_reported() -> None:
     assert failed_of_node(THREE, problem="a write failed", dangling=1) == [101, 102]
     assert failed_of_node(THREE, reserved=1) == [103]

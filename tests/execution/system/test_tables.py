@@ -1,4 +1,4 @@
-"""Every system table gives a batch of the columns its definition lists, and what the providers say fits the types."""
+"""Every system table returns the columns that its definition lists, and the providers' values fit their types."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ TABLES = SystemTables(describe_views=lambda state: {RelationName("doc", "v"): ((
 
 
 def rows_of(schema: str, name: str) -> list[dict[str, object]]:
-    """All rows of a system table as dicts."""
+    """Return all rows of a system table as dicts."""
     table = RelationName(schema, name)
     columns = [ScanColumn(i, c, t, c) for i, (c, t) in enumerate(system_tables()[table])]
     batch = TABLES.batch(table, columns, CONTEXT, LOCAL)
@@ -101,11 +101,11 @@ def rows_of(schema: str, name: str) -> list[dict[str, object]]:
 
 
 @pytest.mark.parametrize("table", sorted(system_tables()), ids=str)
-def test_every_table_gives_all_its_columns(table: RelationName) -> None:
+def test_every_table_returns_all_its_columns(table: RelationName) -> None:
     rows_of(table.schema, table.name)
 
 
-def test_every_provider_is_of_a_table_that_exists() -> None:
+def test_every_provider_belongs_to_an_existing_table() -> None:
     assert set(PROVIDERS) <= set(system_tables())
 
 
@@ -117,7 +117,7 @@ def test_no_provider_names_a_column_its_table_lacks() -> None:
             assert set(row) <= known, f"{table}: {set(row) - known}"
 
 
-def test_columns_lists_parts_of_objects_and_nullability() -> None:
+def test_columns_lists_sub_columns_and_nullability() -> None:
     rows = {row["column_name"]: row for row in rows_of("information_schema", "columns") if row["table_name"] == "t"}
     assert list(rows) == ["id", "name", "price", "o", "o['a']", "o['b']", "o['b']['c']"]
     assert rows["id"]["is_nullable"] == "NO"
@@ -153,7 +153,7 @@ def test_missing_replicas_make_a_table_yellow_only_if_there_are_nodes_for_them()
     assert rows_of("sys", "health")[0]["health"] == "GREEN"
 
 
-def test_shards_tell_their_node_and_state() -> None:
+def test_shards_report_their_node_and_state() -> None:
     rows = rows_of("sys", "shards")
     assert [(row["id"], row["state"], row["node"]) for row in rows] == [
         (0, "STARTED", {"id": "n1", "name": "node-1"}),
@@ -161,7 +161,7 @@ def test_shards_tell_their_node_and_state() -> None:
     ]
 
 
-def test_routines_lists_analyzers_and_what_they_are_made_of() -> None:
+def test_routines_lists_analyzers_and_their_components() -> None:
     state = msgspec.structs.replace(STATE, analyzers={"mine": AnalyzerDefinition(name="mine")})
     local = dataclasses.replace(LOCAL, state=state)
     columns = [ScanColumn(i, c, TEXT, c) for i, c in enumerate(("routine_name", "routine_type", "routine_schema"))]
@@ -199,7 +199,7 @@ def _leaves(kind: DataType, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[
         },
     ],
 )
-def test_settings_of_the_cluster_have_the_types_that_their_columns_say(given: dict[str, SettingValue]) -> None:
+def test_cluster_settings_have_the_types_of_their_columns(given: dict[str, SettingValue]) -> None:
     state = msgspec.structs.replace(STATE, settings_persistent=given)
     (row,) = PROVIDERS[RelationName("sys", "cluster")](
         SystemView(dataclasses.replace(LOCAL, state=state), CONTEXT, lambda _: {})
