@@ -1,9 +1,9 @@
-"""Batches on their way: what they weigh, cut into pieces, freed from buffers they share, put under other names.
+"""Measures, slices, compacts and builds Arrow record batches in the execution representation.
 
-In and out: Arrow batches of the in-flight schema. A ``string_view`` column of a slice or of a filtered batch still holds
-every byte of the batch it was made from, and Arrow IPC writes all of them: eight slices of a 64k-row batch would send its
-texts eight times. So what leaves the process (a stream to another node, a spill file) is compacted first, and what is
-weighed counts only the bytes its rows refer to. Pure functions, 1–10 ns a value.
+A ``string_view`` column of a sliced or filtered batch still holds every byte of the original batch, and Arrow IPC
+writes all of them: eight slices of a 64k-row batch would send its strings eight times. Batches are therefore compacted
+before they leave the process (to another node or a spill file), and sizes count only the bytes that the rows refer to.
+All functions are pure and take 1–10 ns per value.
 """
 
 from __future__ import annotations
@@ -20,18 +20,23 @@ from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_schema, to_arrow
 from cratepy.model.relations import OutputColumn
 
-#: Texts up to this many bytes live inside their 16-byte view (Arrow columnar format, "Variable-size Binary View").
+#: Strings of up to this many bytes are stored inline in their 16-byte view (Arrow columnar format, "Variable-size
+#: Binary View").
 _INLINE_BYTES: Final = 12
-#: A column is compacted if its buffers are more than this many times what its rows refer to.
+#: A column is compacted if its buffers exceed the bytes that its rows refer to by more than this factor.
 _SLACK: Final = 1.5
-#: A batch whose buffers are no bigger is weighed and sent as it is: looking closer costs more (50 µs) than the bytes.
+#: A batch with buffers up to this size is measured and sent as it is. Inspecting it (50 µs) would cost more than the
+#: extra bytes.
 _SMALL_BYTES: Final = 8 * limits.KIB
-#: A small Python object with its place in a list.
+#: The approximate size of a small Python object, including its slot in a list.
 _OBJECT_BYTES: Final = 40
 
 
 def batch_bytes(batch: pa.RecordBatch) -> int:
-    """Bytes the rows of the batch refer to, not the buffers they share with others; of a small batch what it holds."""
+    """Return the number of bytes that the batch's rows refer to, excluding unused parts of shared buffers.
+
+    For a small batch, return the total size of its buffers instead.
+    """
     held: int = batch.get_total_buffer_size()
     if held <= _SMALL_BYTES:
         return held
@@ -39,9 +44,10 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
 
 
 def reserve_for_rows(name: str, batch: pa.RecordBatch, *, kept_bytes: int = 0) -> int:
-    """Return the bytes of the rows as Python objects. Raises CircuitBreaking if the node has no room for them.
+    """Estimate and return the size of the batch as Python objects, after checking that the node has memory for it.
 
-    ``kept_bytes`` are earlier rows that the caller will copy again, so that room has to be left for them too.
+    ``kept_bytes`` is the size of earlier rows that the caller will copy again, which also need memory. Small batches
+    are not checked. Raises CircuitBreaking.
     """
     size = batch_bytes(batch) + _OBJECT_BYTES * batch.num_rows * batch.num_columns
     if size >= limits.LARGE_VALUE_BYTES:
@@ -50,12 +56,19 @@ def reserve_for_rows(name: str, batch: pa.RecordBatch, *, kept_bytes: int = 0) -
 
 
 def copied_bytes(array: pa.Array) -> int:
-    """Like :func:`array_bytes`, but several times faster for texts, because short ones count outside of their views."""
+    """Return a fast upper estimate of the bytes that a copy of the array needs.
+
+    For strings this is several times faster than `array_bytes`, because it does not subtract short strings that are
+    stored inline in their views.
+    """
     return 16 * len(array) + int(_view_lengths(array).sum()) if _is_view(array.type) else array_bytes(array)
 
 
 def widest_row_bytes(batch: pa.RecordBatch) -> int:
-    """Estimate the bytes of the longest texts and lists of a batch together; 0 for a small batch."""
+    """Estimate the size of the widest row by adding up the longest string or list of each column.
+
+    Return 0 for a small batch.
+    """
     if batch.get_total_buffer_size() <= _SMALL_BYTES:
         return 0
     total = 0
@@ -68,7 +81,10 @@ def widest_row_bytes(batch: pa.RecordBatch) -> int:
 
 
 def slices(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) -> Iterator[pa.RecordBatch]:
-    """The batch in pieces that a stream may carry: bounded in rows and in bytes (but at least one row each); 0: a stream's bounds."""
+    """Split a batch into slices of about ``bytes_max`` bytes and at most ``rows_max`` rows, each with at least one row.
+
+    A limit of 0 means the default limit for streams between nodes.
+    """
     rows = batch.num_rows
     if rows == 0:
         return
@@ -84,7 +100,10 @@ def slices(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) -> Iter
 
 
 def compact(batch: pa.RecordBatch) -> pa.RecordBatch:
-    """The same rows without the bytes of others in the buffers of view columns; as it is if there are few."""
+    """Return the same rows with view columns copied so that their buffers hold no unused bytes.
+
+    The batch is returned unchanged if little would be saved.
+    """
     if batch.get_total_buffer_size() <= _SMALL_BYTES:
         return batch
     columns = [_compact_array(column) for column in batch.columns]
@@ -94,7 +113,7 @@ def compact(batch: pa.RecordBatch) -> pa.RecordBatch:
 
 
 def compressed_message(batch: pa.RecordBatch) -> pa.Buffer:
-    """Its Arrow IPC message with LZ4, which the message names to its reader."""
+    """Serialize a batch as an LZ4-compressed Arrow IPC message. The message itself names the codec for the reader."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(
         sink, batch.schema, options=pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
@@ -105,20 +124,20 @@ def compressed_message(batch: pa.RecordBatch) -> pa.Buffer:
 
 
 def renamed(batch: pa.RecordBatch, columns: Sequence[int], names: Sequence[str]) -> pa.RecordBatch:
-    """The columns at these positions under these names."""
+    """Return a batch with the columns at the given indexes, renamed to ``names``."""
     schema = pa.schema([pa.field(name, batch.schema.field(i).type) for i, name in zip(columns, names, strict=True)])
     return batch_of(schema, [batch.column(i) for i in columns], batch.num_rows)
 
 
 def batch_of(schema: pa.Schema, columns: Sequence[pa.Array], rows: int) -> pa.RecordBatch:
-    """A batch; without columns it still has its number of rows."""
+    """Build a batch from arrays, preserving the row count even if there are no columns."""
     if columns:
         return pa.RecordBatch.from_arrays(list(columns), schema=schema)
     return pa.RecordBatch.from_struct_array(pa.StructArray.from_buffers(pa.struct([]), rows, [None]))
 
 
 def batch_of_rows(rows: Sequence[Sequence[Any]], columns: tuple[OutputColumn, ...]) -> pa.RecordBatch:
-    """Rows of SQL values as a batch. For a few: a microsecond a value."""
+    """Build a batch from rows of SQL values. Meant for few rows: it takes about a microsecond per value."""
     arrays = [to_arrow([row[i] for row in rows], column.type) for i, column in enumerate(columns)]
     return batch_of(arrow_schema(columns), arrays, len(rows))
 
@@ -128,16 +147,18 @@ def _is_view(data_type: pa.DataType) -> bool:
 
 
 def _has_views(data_type: pa.DataType) -> bool:
+    """Return True if the type is a string or binary view, or a (nested) list of them."""
     return _is_view(data_type) or (pa.types.is_list(data_type) and _has_views(data_type.value_type))
 
 
 def _view_bytes(array: pa.Array) -> int:
-    """Bytes outside the views that the rows of a view array refer to."""
+    """Return the total length of the values of a view array that are too long to be stored inline."""
     lengths = _view_lengths(array)
     return int(lengths[lengths > _INLINE_BYTES].sum(dtype=np.int64))
 
 
 def _view_lengths(array: pa.Array) -> np.ndarray:
+    """Return the length in bytes of each value of a string or binary view array."""
     views = np.frombuffer(array.buffers()[1] or b"", dtype=np.int32)
     return views[array.offset * 4 : (array.offset + len(array)) * 4 : 4]
 
@@ -156,11 +177,12 @@ def array_bytes(array: pa.Array) -> int:
 
 
 def _compact_array(array: pa.Array) -> pa.Array:
+    """Copy a view array, or a list of views, if its buffers hold many bytes that its rows do not refer to."""
     data_type = array.type
     if not _has_views(data_type):
         return array
     if pa.types.is_list(data_type):
-        # A cast or a slice keeps the whole child; cut it to what the lists refer to.
+        # A cast or a slice keeps the whole child array, so trim it to the range that the lists refer to.
         first, end = (array.offsets[0].as_py(), array.offsets[-1].as_py()) if len(array) else (0, 0)
         values = _compact_array(array.values.slice(first, end - first))
         offsets = pc.subtract(array.offsets, pa.scalar(first, array.offsets.type))

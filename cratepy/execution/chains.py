@@ -1,4 +1,7 @@
-"""Runs the steps of a MERGE, or of a WITH that changes rows. They are not atomic: what a step has written stays if a later one fails."""
+"""Runs multi-step writes: MERGE, and WITH queries that modify data.
+
+The steps are not atomic. Rows written by one step remain if a later step fails.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
 
 
 async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) -> Result:
-    """The result of the last step; of a MERGE, the number of rows changed."""
+    """Run the steps in order, passing the rows of each step to later steps as an extra parameter.
+
+    Return the result of the last step or, for a MERGE, the number of changed rows.
+    """
     values, types = context.parameters[: plan.first_parameter], context.parameter_types[: plan.first_parameter]
     counts: list[int] = []
     warnings: tuple[str, ...] = ()
@@ -36,7 +42,7 @@ async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) ->
         except (CrateError, StaleRouting) as error:
             if not any(counts):
                 raise
-            # StaleRouting would have the whole statement repeated.
+            # Do not re-raise StaleRouting: it would cause a retry of the whole statement.
             kind = type(error) if isinstance(error, CrateError) else ShardUnavailable
             raise kind(f"{error} (earlier steps of the statement have changed {sum(counts)} rows)") from error
         if place == plan.merge:
@@ -53,7 +59,10 @@ async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) ->
 
 
 async def _check_size(step: Plan, context: StatementContext, run: RunStep) -> None:
-    """Read the rows that a step would change and return, so that too many are refused before any is changed."""
+    """Raise CircuitBreaking if a step with RETURNING would return too many rows, before it changes any.
+
+    This runs the query that finds the step's rows and discards the result.
+    """
     if isinstance(step, InsertPlan | UpdatePlan | DeletePlan) and step.returning:
         query = step.query if isinstance(step, InsertPlan) else step.find
         if query is not None:
@@ -61,7 +70,10 @@ async def _check_size(step: Plan, context: StatementContext, run: RunStep) -> No
 
 
 async def all_rows(result: Result) -> list[tuple[Any, ...]]:
-    """The whole result as SQL values. Raises CircuitBreaking."""
+    """Read a whole result into a list of rows of SQL values.
+
+    Raises CircuitBreaking if it exceeds the limits for one step.
+    """
     if result.rows is not None or result.columns is None:
         return result.rows or []
     rows: list[tuple[Any, ...]] = []
@@ -82,5 +94,6 @@ async def all_rows(result: Result) -> list[tuple[Any, ...]]:
 
 
 def _decoded(batch: pa.RecordBatch, columns: tuple[OutputColumn, ...]) -> tuple[list[tuple[Any, ...]], int]:
+    """Convert a batch to rows of SQL values, and return them with their size as JSON."""
     rows = list(rows_of_batch(batch, columns))
     return rows, len(msgspec.json.encode(rows))

@@ -1,9 +1,9 @@
-"""Threads for what may not run on the trio thread: computing and files, each with its own bound.
+"""Runs blocking functions on bounded pools of worker threads, off the event loop.
 
-In: a synchronous function. Out: its result. Two limiters, because they fail differently: a query that fills all computing
-threads must not keep a refresh or the opening of a shard from running, and the other way round. What computes may be
-abandoned when its task is cancelled (it reads immutable batches, and its thread keeps its place until it ends, so the
-bound holds); what touches files is waited for, because half a file operation is nobody's.
+Computation and file I/O have separate limits, so that a query that occupies all compute threads cannot block a refresh
+or the opening of a shard, and vice versa. A computation is abandoned when its task is cancelled: it only reads
+immutable batches, and its thread keeps its slot until it ends, so the limit still holds. File work is always awaited,
+because a half-finished file operation would have no owner.
 """
 
 from __future__ import annotations
@@ -21,19 +21,22 @@ _Args = TypeVarTuple("_Args")
 
 
 class Workers:
-    """The worker threads of a node's jobs."""
+    """The thread pools of a node for computation, file I/O and opening shards."""
 
     def __init__(self, *, compute_threads: int | None = None, file_threads: int = limits.FILE_THREADS_MAX) -> None:
-        #: Threads that compute at the same time: the processors that this process may use unless told otherwise.
+        #: The maximum number of concurrent compute threads. Defaults to the processors available to this process.
         self.compute_threads = compute_threads or machine.processors()
         self._compute = trio.CapacityLimiter(self.compute_threads)
-        #: Callers that compute or wait for it. Threads read it.
+        #: The number of callers that are computing or waiting for a compute thread. Worker threads read it.
         self._computing = 0
         self._files = trio.CapacityLimiter(file_threads)
         self._openers = trio.CapacityLimiter(limits.SHARD_OPENERS_MAX)
 
     async def compute(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
-        """Run it on a computing thread; a cancelled caller goes on at once and the result is dropped."""
+        """Run a function on a compute thread.
+
+        If the caller is cancelled, it continues immediately and the result is dropped.
+        """
         self._computing += 1
         try:
             return await trio.to_thread.run_sync(function, *args, limiter=self._compute, abandon_on_cancel=True)
@@ -41,9 +44,11 @@ class Workers:
             self._computing -= 1
 
     async def each(self, function: Callable[[_T], _R], items: Sequence[_T]) -> list[_R]:
-        """The function of each item, on a computing thread that is given up between two items if somebody waits for one.
+        """Apply a function to each item on a single compute thread, and return the results in order.
 
-        A hop to a thread costs as much as several blocks, and two threads that hand each other the interpreter's lock are no faster than one.
+        The thread is released between items if another caller is waiting for one. Only one thread is used because a
+        thread switch costs as much as processing several blocks, and two threads that contend for the GIL are no faster
+        than one.
         """
         found: list[_R] = []
         is_wanted = True
@@ -62,9 +67,12 @@ class Workers:
         return found
 
     async def files(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
-        """Run it on a file thread; a cancelled caller waits until it is done."""
+        """Run a function on a file I/O thread. A cancelled caller still waits for it to finish."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._files)
 
     async def open(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
-        """Run what opens shards: it mostly waits for the disk, and other work on files must not wait for it."""
+        """Run a function that opens shards.
+
+        It mostly waits for the disk, so it has its own pool and does not delay other file I/O.
+        """
         return await trio.to_thread.run_sync(function, *args, limiter=self._openers)

@@ -1,7 +1,7 @@
-"""Connects asyncpg to foreign servers and publishers. Everything here runs on an asyncio loop beside trio.
+"""Opens asyncpg connections to foreign servers and publishers. This code runs on an asyncio loop, separate from trio.
 
-asyncpg takes what it is not given from the node's environment and home directory, so every argument that could name a
-host, a password or a certificate is given.
+asyncpg fills in missing arguments from the node's environment and home directory, so every argument that could supply a
+host, a password or a certificate is passed explicitly.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class DatabaseAddress:
 
 
 class _NamedContext(ssl.SSLContext):
-    """Checks the certificate against the host's name, although asyncpg is given its IP address."""
+    """A TLS context that verifies the certificate against the host name, although asyncpg connects to an IP address."""
 
     host: str
 
@@ -68,7 +68,7 @@ async def connect(address: DatabaseAddress, resolve: Callable[[str], list[str]],
     try:
         return await attempt(await asyncio.to_thread(_tls_context, address))
     except (ConnectionError, asyncpg.InvalidAuthorizationSpecificationError) as error:
-        # As in libpq, a server that has no TLS, or refuses this client with it, is tried without.
+        # As in libpq, retry without TLS if the server does not support it or rejects this client over TLS.
         if address.sslmode not in _OPTIONAL_TLS or isinstance(error, asyncpg.InvalidPasswordError):
             raise
         if not isinstance(error, ConnectionError):
@@ -79,7 +79,11 @@ async def connect(address: DatabaseAddress, resolve: Callable[[str], list[str]],
 
 
 def _tls_context(address: DatabaseAddress) -> ssl.SSLContext:
-    """The authorities are those of libpq's root certificate file, and for ``verify-full`` the system's too."""
+    """Build the TLS context for the address's ``sslmode``.
+
+    The verifying modes trust libpq's root certificate file, and ``verify-full`` also trusts the system's certificate
+    authorities.
+    """
     context = _NamedContext(ssl.PROTOCOL_TLS_CLIENT)
     context.host = address.host
     context.check_hostname = address.sslmode == "verify-full"

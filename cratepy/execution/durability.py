@@ -1,10 +1,9 @@
-"""Waiting for disks on the event loop: what a client is told must survive a power cut, and the loss of a node.
+"""Waits on the event loop until writes are durable, so that what a client sees survives a power cut or the loss of a
+node.
 
-In: shards and positions in their logs. Out: a task that goes on, or a call, once the disk here and all complete copies on other
-nodes have them, or never will. A module of its own because two sorts wait here: writers for their own rows, and readers by key for rows
-of others that are not confirmed yet.
-
-With table setting ``translog.durability`` ASYNC nobody waits for disks, only for the other copies to have the operations.
+A translog position is durable once it is on the local disk and on all in-sync copies. Writers wait here for their own
+rows, and reads by key wait for other clients' rows that are not yet replicated. If the table setting
+``translog.durability`` is ASYNC, callers wait only for the replicas to receive the operations, not for disks.
 """
 
 from __future__ import annotations
@@ -22,28 +21,33 @@ from cratepy.storage.store import ShardStore
 
 
 class Waiter(Protocol):
-    """Who waits for the disk: a task, or a reply that no task waits for."""
+    """The receiver of a durability notification: a waiting task, or a pending reply that has no task."""
 
     def arrive(self, failure: BaseException | None) -> None:
-        """The disk has what was waited for; or why it will never have."""
+        """Report that the write is durable (``failure`` is None), or why it never will be."""
 
 
 class Durability:
-    """See the module. On the event loop, but for the committer's calls."""
+    """Notifies waiters when translog positions are durable locally and on all in-sync copies.
+
+    Used on the event loop, except for the callbacks that the committer's threads invoke.
+    """
 
     def __init__(self, store: ShardStore) -> None:
         self._store = store
-        #: Positions that became durable and whose waiters do not know yet; filled on the committer's thread.
+        #: Waiters whose positions are durable but that have not been notified yet. The committer's thread appends to
+        #: it.
         self._arrived: deque[tuple[Waiter, BaseException | None]] = deque()
-        #: The event loop was told of arrivals and has not looked yet: to wake it is dear.
+        #: True while a wake-up of the event loop is pending. Waking the loop is expensive.
         self._is_woken = False
         self._token: trio.lowlevel.TrioToken | None = None
         store.on_commit(self._announce)
 
     async def wait(self, written: Sequence[tuple[Shard, int]]) -> None:
-        """Return when all these (shard, translog position) are on disk; raises ShardFailed if one will never be.
+        """Wait until every (shard copy, translog position) pair is durable.
 
-        Raises OutcomeUnknown if another copy leads one of the shards, also if it did before this was called. May be cancelled; the rows are written nevertheless. Raises TooManyRequests.
+        Raises ShardFailed if one never will be, OutcomeUnknown if one of the primaries is demoted before or during the
+        call, and TooManyRequests. Cancelling the wait does not undo the writes.
         """
         waiting = [(copy, position) for copy, position in written if has_resigned(copy) or not copy.may_tell(position)]
         if not waiting:
@@ -63,9 +67,9 @@ class Durability:
             raise barrier.failure
 
     def when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
-        """:meth:`wait` for one row without a task: ``waiter`` is told on the event loop, perhaps at once.
+        """Complete ``waiter`` once a translog position is durable. This is the callback form of `wait`.
 
-        Raises TooManyRequests.
+        The waiter is called on the event loop, possibly before this returns. Raises TooManyRequests.
         """
         if copy.is_synchronous or copy.confirmation is not None or has_resigned(copy):
             self._call_when_durable(copy, position, waiter)
@@ -73,12 +77,16 @@ class Durability:
             waiter.arrive(None)
 
     def _call_when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
+        """Complete ``waiter`` once the position is synced locally (unless durability is ASYNC) and replicated.
+
+        The waiter fails with OutcomeUnknown if the primary has been demoted.
+        """
         if has_resigned(copy):
-            # Nobody confirms anything here any more: what the disk has may be cut off again.
+            # A demoted primary's global checkpoint no longer advances, and its translog may be truncated.
             waiter.arrive(primary_changed(copy))
             return
         if copy.confirmation is not None:
-            # The other copies are told at once: they log it while it is synced here.
+            # Notify the replicas immediately, so that they write the operation while it is being synced here.
             waiter = _Both(waiter)
             copy.confirmation.when_reached(copy.last_seq_no, waiter.arrive)
             if not copy.is_synchronous:
@@ -90,10 +98,13 @@ class Durability:
         self._store.when_durable(copy, position, lambda failure: arrived((waiter, failure)))
 
     def _call_when_all_durable(self, written: Sequence[tuple[Shard, int]], waiter: Waiter) -> None:
-        """Shards that nobody else has to confirm: the event loop is woken for the last of them only."""
+        """Complete ``waiter`` once all positions are on the local disk. The shards must have no replicas to wait for.
+
+        The event loop is woken only once, for the last position.
+        """
         if self._token is None:
             self._token = trio.lowlevel.current_trio_token()
-        # Threads of the committer count, each of them another number.
+        # Several committer threads call `note`. The counter gives each call a distinct number.
         numbers, failures = itertools.count(1), list[BaseException]()
 
         def note(failure: BaseException | None) -> None:
@@ -106,17 +117,21 @@ class Durability:
             self._store.when_durable(copy, position, note)
 
     def _announce(self) -> None:
-        """Wake the event loop for all that arrived, unless it is woken already. On the committer's thread."""
+        """Wake the event loop to notify the completed waiters, unless a wake-up is pending.
+
+        Runs on the committer's thread.
+        """
         if self._arrived and not self._is_woken and self._token is not None:
             self._is_woken = True
             try:
                 self._token.run_sync_soon(self._let_through)
             except trio.RunFinishedError:
-                # The server is gone, nobody waits: there is no one left to tell.
+                # The event loop has ended, so there are no waiters left to notify.
                 self._arrived.clear()
 
     def _let_through(self) -> None:
-        # First: who arrives while the others are let through wakes the loop again.
+        """Notify every waiter whose position has become durable or failed. Runs on the event loop."""
+        # Reset the flag first, so that a position that completes during the loop below triggers another wake-up.
         self._is_woken = False
         arrived = self._arrived
         while arrived:
@@ -125,7 +140,7 @@ class Durability:
 
 
 class _Both:
-    """Tells somebody when the disk here and the other copies have what he waits for."""
+    """A waiter that completes another waiter after two completions: the local sync and replication."""
 
     __slots__ = ("_failure", "_missing", "_waiter")
 
@@ -142,7 +157,10 @@ class _Both:
 
 
 class Barrier:
-    """Counts arrivals on the trio thread; ``event`` is set by the last one."""
+    """A countdown latch for the event loop.
+
+    ``event`` is set by the last completion, and ``failure`` records any error.
+    """
 
     __slots__ = ("event", "failure", "missing")
 
@@ -160,12 +178,15 @@ class Barrier:
 
 
 def has_resigned(copy: Shard) -> bool:
-    """Whether the copy was the primary and another one leads now."""
+    """Return True if the shard copy was the primary and has been demoted in favour of another copy."""
     return not copy.is_leading and not copy.is_following
 
 
 def primary_changed(copy: Shard) -> OutcomeUnknown:
-    """What becomes of writes that were in flight then is another copy's to say."""
+    """Return the error for a write that was in flight when its primary was demoted.
+
+    The outcome is unknown, because it depends on what the new primary received.
+    """
     name = copy.definition.name
     return OutcomeUnknown(
         f"The primary of [{name}][{copy.shard}] changed with the write in flight; it may or may not have been done"

@@ -1,4 +1,4 @@
-"""Brings the rows of files and of other databases to the phase that reads them. Their readers are imported at the first use."""
+"""Feeds rows from files and foreign databases to the phase that scans them. The readers are imported on first use."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from cratepy.model.state import ClusterState
 if TYPE_CHECKING:
     from cratepy.execution.foreign import ForeignDatabases
 
-#: Takes a batch; False if no more are wanted.
+#: A callback that consumes a batch and returns False if it needs no more.
 Take = Callable[[pa.RecordBatch], Awaitable[bool]]
 
 
 class ExternalData:
-    """One per node."""
+    """A node's entry point for describing and scanning files and foreign tables."""
 
     def __init__(
         self, *, outside: Outside, engine: Engine, state: Callable[[], ClusterState], jobs: JobRegistry
@@ -41,10 +41,12 @@ class ExternalData:
         self._outside = outside
         self._engine = engine
         self._threads = trio.CapacityLimiter(limits.EXTERNAL_THREADS_MAX)
-        #: What was found last, for statements that are compiled again and for the columns of views.
+        #: The most recently inferred file schemas, used when statements are recompiled and for the columns of views.
         self.described: dict[FileCall, FileTable] = {}
 
     async def describe(self, call: FileCall) -> FileTable:
+        """Infer the columns of the files that a table function reads, and cache the result in ``described``."""
+
         def look() -> FileTable:
             from cratepy.execution.files.inference import describe
 
@@ -58,7 +60,9 @@ class ExternalData:
     async def read(
         self, scan: ExternalScan, context: StatementContext, keep: Callable[[pa.RecordBatch], Awaitable[None]]
     ) -> None:
-        """Give the rows to ``keep``, in their order, until the scan's limit is reached."""
+        """Pass the scan's rows to ``keep`` in order, stopping once enough rows match its filter to
+        satisfy its limit.
+        """
         passed = 0
 
         async def take(batch: pa.RecordBatch) -> bool:
@@ -79,7 +83,9 @@ class ExternalData:
     async def for_engine(
         self, scan: ExternalScan, context: StatementContext, *, is_scanned_once: bool
     ) -> ParquetFiles | FileChunks | None:
-        """The files of a scan, if the engine's threads may read them."""
+        """Return the scan's files in a form that the engine reads on its own threads, or None if the scan does not
+        qualify.
+        """
         if not isinstance(scan.origin, FileTable) or scan.limit is not None or not scan.columns:
             return None
         if not is_open(AccessPath.FILES_IN_ENGINE, context.settings):
@@ -95,6 +101,7 @@ class ExternalData:
         return found
 
     async def foreign(self) -> ForeignDatabases:
+        """Return the node's client for foreign databases, importing and creating it on first use."""
         module = await self._in_thread(importlib.import_module, "cratepy.execution.foreign")
         databases: ForeignDatabases = self._foreign or module.ForeignDatabases(self._outside, self._state)
         self._foreign = databases
@@ -109,11 +116,15 @@ class ExternalData:
         return job.file_report
 
     def _passing(self, scan: ExternalScan, batch: pa.RecordBatch, context: StatementContext) -> int:
+        """Return the number of rows in the batch that satisfy the scan's filter."""
         assert scan.filter is not None
         return self._engine.evaluate((Item(0, "passes", scan.filter),), batch, context).column(0).true_count
 
     async def _read_files(self, scan: ExternalScan, table: FileTable, context: StatementContext, take: Take) -> None:
-        """Several chunks are parsed while the next is read."""
+        """Pass the batches of the files to ``take`` in order.
+
+        Several chunks are parsed concurrently while the next is read.
+        """
         from cratepy.execution.files.scans import FileScan
 
         files = FileScan(scan, table, context, self._outside, self._file_report(context))

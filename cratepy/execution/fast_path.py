@@ -1,7 +1,8 @@
-"""Statements that are answered or begun on the event loop, while the bytes of the client are read.
+"""Answers or starts short statements inline on the event loop, from the callback that reads the client's socket.
 
-In: a compiled statement. Out: its answer; or the promise of one, if it is a single row that other nodes or disks have to do with; or word
-that it needs a task. What turns out to need one later, because a node was lost or a shard has moved, gets it here.
+A statement either gets its answer immediately, or is left pending (a single-row operation that waits for a disk or
+another node), or is reported as needing a task. If a pending statement later needs a task, because a node was lost or a
+shard moved, this module starts one.
 """
 
 from __future__ import annotations
@@ -37,12 +38,12 @@ from cratepy.model.plan import (
     key_read,
 )
 
-#: Runs the statement as a part of its job, which its caller ends; again and again while its routing is stale.
+#: Runs a statement within its job, retrying while its routing is stale. The caller finishes the job.
 Run = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]
 
 
 class Starter:
-    """See the module. On the event loop."""
+    """Executes short reads and single-row writes on the event loop, without a task."""
 
     def __init__(
         self,
@@ -64,15 +65,17 @@ class Starter:
         self._writes = writes
         self._run = run
         self._name_of = name_of
-        #: For what needs a task after all; None while the node does not run.
+        #: The nursery for pending statements that turn out to need a task. None while the node is not running.
         self.nursery: trio.Nursery | None = None
 
     def start(
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
     ) -> Answer | Unanswered:
-        """Answer the statement on the event loop, or begin it, if that takes microseconds. Raises CrateError; then it has ended.
+        """Answer or start a statement inline if that takes only microseconds.
 
-        ``on_answer`` is called, perhaps before this returns, if this gives ``PENDING``, and only then. What has a timeout waits in a task.
+        Return the answer, ``PENDING`` or ``NEEDS_TASK``. ``on_answer`` is called only in the ``PENDING`` case, possibly
+        before this returns. A statement with a timeout is never left pending; it has to wait in a task. If this raises
+        CrateError, the statement has ended.
         """
         plan = compiled.plan
         if type(plan) is QueryPlan:
@@ -87,7 +90,10 @@ class Starter:
     def _begin_read(
         self, plan: QueryPlan, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer
     ) -> Unanswered:
-        """Ask another node for a row by its key. A job until the answer comes."""
+        """Start a read by key from another node, and register it as a job until the reply arrives.
+
+        Return ``NEEDS_TASK`` if the query is not such a read or cannot start inline.
+        """
         if key_read(plan) is None or not self._may_begin(context):
             return Unanswered.NEEDS_TASK
         begun = self._key_reads.begin(plan, context)
@@ -107,14 +113,14 @@ class Starter:
         return Unanswered.PENDING
 
     def _may_begin(self, context: StatementContext) -> bool:
-        """Whether a statement may start on the event loop and be answered later."""
+        """Return True if a statement may start on the event loop and be answered later by a callback."""
         return self._cluster.has_master and self._jobs.has_room and is_open(AccessPath.EVENT_LOOP, context.settings)
 
     def _started(self, plan: Plan, context: StatementContext) -> Job:
         return self._jobs.start(context, classification=classification(plan), timeout_s=None)
 
     async def _read_in_task(self, waiting: PendingJob, compiled: CompiledStatement, context: StatementContext) -> None:
-        """The other node did not answer, or does not have the row's shard any more."""
+        """Retry a pending read by key in a task, after the remote node failed to answer or no longer has the shard."""
         job = waiting.job
 
         async def read() -> list[tuple[Any, ...]]:
@@ -128,12 +134,15 @@ class Starter:
     async def _answer_in_task(
         self, waiting: PendingJob, answer: Callable[[], Awaitable[Answer]], if_stopped: CrateError
     ) -> None:
+        """Await ``answer`` and complete the pending job with its result or error, or with ``if_stopped`` on
+        cancellation.
+        """
         try:
             waiting.arrive(await answer())
         except trio.Cancelled:
             waiting.arrive(if_stopped)
             raise
-        except Exception as raised:  # the edge of a statement: its error is the answer
+        except Exception as raised:  # any error becomes the statement's answer
             waiting.arrive(client_error(raised, job_id=waiting.job.context.job_id, name_of=self._name_of))
 
     def _begin_write(
@@ -143,7 +152,10 @@ class Starter:
         context: StatementContext,
         on_answer: OnAnswer,
     ) -> Unanswered:
-        """Insert, change or delete one row; the answer comes when it is durable or failed. A job until then."""
+        """Start a single-row INSERT, UPDATE or DELETE, and register it as a job until it is durable or has failed.
+
+        Return ``NEEDS_TASK`` if the write cannot start inline.
+        """
         if not self._may_begin(context):
             return Unanswered.NEEDS_TASK
         started = self._clock.monotonic()
@@ -171,7 +183,10 @@ class Starter:
     async def _finish_write(
         self, waiting: PendingJob, outcome: Outcome, compiled: CompiledStatement, context: StatementContext
     ) -> None:
-        """A row that was begun needs a task after all."""
+        """Finish in a task a pending write that could not complete inline.
+
+        An in-doubt write is resolved first. If nothing was written, the statement is run again on the general path.
+        """
         job = waiting.job
 
         async def finish() -> int:
@@ -184,9 +199,10 @@ class Starter:
         await self._answer_in_task(waiting, finish, _unknown())
 
     def answer(self, plan: Plan, context: StatementContext) -> list[tuple[Any, ...]] | None:
-        """The rows of a read by key if all are on this node, of a row of constants, or of a short search; None for all else.
+        """Return the rows of a local read by key, a constant query or a short search, or None for any other statement.
 
-        Raises CrateError. They take microseconds and nothing can stop them, so there is no job.
+        These take microseconds and cannot be cancelled, so they are logged but not registered as jobs. Raises
+        CrateError.
         """
         if type(plan) is not QueryPlan:
             return None
@@ -214,11 +230,11 @@ class Starter:
         return rows
 
     def _noted(self, raised: Exception, context: StatementContext, classification: str, started: float) -> CrateError:
-        """What to raise for a statement that failed before it was a job; it is in the log."""
+        """Add a statement that failed before it became a job to the jobs log, and return the error for the client."""
         error = client_error(raised, job_id=context.job_id, name_of=self._name_of)
         self._jobs.note(context, classification=classification, started=started, error=error.message, rowcount=0)
         return error
 
 
 def _unknown() -> OutcomeUnknown:
-    return OutcomeUnknown("The node stops; the write may or may not have been done")
+    return OutcomeUnknown("The node is shutting down; the write may or may not have been done")

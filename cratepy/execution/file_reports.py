@@ -1,4 +1,4 @@
-"""Collects what a statement has to tell its client about the files that it read: skipped rows and guesses."""
+"""Collects warnings for the client about the files that a statement read: skipped rows and guessed formats."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from cratepy import limits
 
 
 class FileReport:
-    """The report of one statement. Worker threads add to it, and its size is bounded."""
+    """The file warnings of one statement. Thread-safe and bounded in size."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -18,7 +18,7 @@ class FileReport:
         self._notes: dict[str, None] = {}
 
     def add_skipped(self, count: int, first_rows: Iterable[tuple[str, int, str]]) -> None:
-        """Count skipped rows. ``first_rows`` has the file, the line and the message for the first of them."""
+        """Record ``count`` skipped rows. ``first_rows`` has the file, line and error message of the first few."""
         with self._lock:
             self._skipped_rows += count
             self._first_skipped = set(sorted({*self._first_skipped, *first_rows})[: limits.FILE_WARNINGS_MAX])
@@ -29,7 +29,9 @@ class FileReport:
                 self._notes[note[: limits.FILE_WARNING_CHARACTERS_MAX]] = None
 
     def list_warnings(self) -> tuple[str, ...]:
-        """Return the number of skipped rows, then the first of them in the order of files and lines, then the notes."""
+        """Return the warnings: the number of skipped rows, the first such rows ordered by file and line, and then the
+        notes.
+        """
         with self._lock:
             rows = [
                 f"skipped {uri}, {message}"[: limits.FILE_WARNING_CHARACTERS_MAX]

@@ -1,7 +1,7 @@
-"""Reads foreign tables through asyncpg, on an asyncio loop beside trio. Each scan has a connection of its own.
+"""Reads foreign tables through asyncpg, on an asyncio loop separate from trio. Each scan has its own connection.
 
-CrateDB supports neither asyncpg's cursors nor its look-up of types (decision 0032). Rows are therefore read with
-DECLARE and FETCH, and asyncpg passes the bytes of all values through.
+CrateDB supports neither asyncpg's cursors nor its type introspection (decision 0032). Rows are therefore read with
+DECLARE and FETCH, and asyncpg passes all values through as raw bytes.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _COLUMNS: Final = """
     SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int, numeric_scale::int
     FROM information_schema.columns WHERE table_schema::text = $1 AND column_name NOT LIKE '%[''%' ORDER BY 1, ordinal_position
 """
-#: Types that are imported as they are. Others become texts.
+#: The types that IMPORT FOREIGN SCHEMA keeps. Columns of other types are imported as text.
 _IMPORTED: Final = (
     NUMERIC_KINDS
     | TIMESTAMP_KINDS
@@ -66,7 +66,7 @@ _IMPORTED: Final = (
 
 
 class ForeignDatabases:
-    """One per node."""
+    """A node's client for foreign servers. It limits the number of concurrent connections."""
 
     def __init__(self, outside: Outside, state: Callable[[], ClusterState]) -> None:
         self._outside, self._state = outside, state
@@ -80,6 +80,7 @@ class ForeignDatabases:
         context: StatementContext,
         take: Callable[[pa.RecordBatch], Awaitable[bool]],
     ) -> None:
+        """Run the query on the foreign server and pass its batches to ``take`` until that returns False."""
         values = constant_values(query.parameters, context)
         async with self._connection(query.server, query.user, f"Foreign table {scan.table}") as connection:
             fetch = await self._loop.run(_declare_cursor(connection, query, values))
@@ -89,6 +90,7 @@ class ForeignDatabases:
                     return
 
     async def tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
+        """Return the foreign table definitions for IMPORT FOREIGN SCHEMA, from the server's information_schema."""
         async with self._connection(plan.server, user, f"Schema {plan.remote_schema}") as connection:
             rows = await self._loop.run(connection.fetch(_COLUMNS, plan.remote_schema))
         found = {
@@ -113,6 +115,10 @@ class ForeignDatabases:
 
     @contextlib.asynccontextmanager
     async def _connection(self, server: str, user: str, what: str) -> AsyncIterator[Any]:
+        """Connect to a foreign server with the user's mapping, for the duration of the block.
+
+        Errors are raised as RemoteFailed, with ``what`` as their subject.
+        """
         state = self._state()
         mappings = {one.name.name: one.options for one in state.defined(UserMapping) if one.server == server}
         options = {
@@ -135,7 +141,7 @@ class ForeignDatabases:
                 yield connection
             except CrateError:
                 raise
-            except Exception as error:  # Whatever answers there may answer anything.
+            except Exception as error:  # The remote server is untrusted and may cause any exception.
                 raise RemoteFailed(f"{what}, server {server}: {str(error) or type(error).__name__}") from error
             finally:
                 if connection is not None:
@@ -161,7 +167,10 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
 
 
 def _pass_through(connection: Any, oid: int) -> None:
-    """Make asyncpg give and take the bytes of a type. Its public ``set_type_codec`` would query the catalog first."""
+    """Make asyncpg send and receive values of a type as raw bytes.
+
+    Its public ``set_type_codec`` is not used, because it would query the catalog first.
+    """
     coding = (bytes, bytes, "binary") if is_read_in_binary(oid) else (bytes.decode, str.encode, "text")
     connection.get_settings().add_python_codec(oid, str(oid), "pg_catalog", [], "scalar", *coding)
 
@@ -175,7 +184,7 @@ def _result_oids(statement: Any) -> list[int]:
 
 
 async def _close(connection: Any) -> None:
-    """A query that was given up is cancelled on the other side first."""
+    """Close an asyncpg connection, after letting the cancellation of an abandoned query reach the server."""
     await asyncio.sleep(0)
     try:
         await asyncio.wait_for(connection.close(), limits.REMOTE_TIMEOUT_S)
@@ -184,6 +193,7 @@ async def _close(connection: Any) -> None:
 
 
 def _batch(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> pa.RecordBatch:
+    """Decode fetched rows into a batch of the scan's declared types. ``remote`` has the type oids of the result."""
     cells, arrays = list(zip(*rows, strict=True)), []
     for place, column in enumerate(scan.columns):
         try:
@@ -194,7 +204,7 @@ def _batch(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> pa.Rec
 
 
 def _imported(name: str, own_name: str, precision: int | None, scale: int | None) -> DataType:
-    """By PostgreSQL's or CrateDB's information_schema."""
+    """Return the local type for a column as described by the information_schema of PostgreSQL or CrateDB."""
     if name == "ARRAY" or name.endswith("_array"):
         element = _imported(own_name[1:] if name == "ARRAY" else name.removesuffix("_array"), "", None, None)
         return TEXT if element.named else JSON if element.element else array_of(element)

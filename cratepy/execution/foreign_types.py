@@ -1,8 +1,8 @@
-"""Makes the columns of another database agree with the types that a foreign table declares.
+"""Reconciles the column types of a remote database with the types that a foreign table declares.
 
-The planner sends conditions, groups and orders without knowing the types on the other side. Before each scan the
-server describes them, and a column whose values would change on their way here is converted there, below everything
-else in the query. Columns that need no conversion stay bare, so that their indexes are used.
+The planner pushes down conditions, grouping and ordering without knowing the remote types. Before each scan the server
+describes its columns. A column whose values would change when converted locally is instead converted on the server, in
+a subquery below the rest of the query. Other columns are left untouched, so that their indexes are used.
 """
 
 from __future__ import annotations
@@ -29,20 +29,23 @@ _TIMES: Final = TIMESTAMP_KINDS | {"date"}
 _BINARY_KINDS: Final = (
     NUMERIC_KINDS | _TIMES | {"boolean", "text", "bytea", "array", "interval", "geo_point", "time with time zone"}
 )
-#: PostgreSQL's ``-infinity`` and ``infinity`` are read as the first and the last moment of the years 1 to 9999.
+#: PostgreSQL's ``-infinity`` and ``infinity`` are read as the first and last instants of the years 1 to 9999.
 _FIRST_MS: Final = -62_135_596_800_000
 _LAST_DAY_MS: Final = 253_402_214_400_000
 _LAST_MS: Final = _LAST_DAY_MS + 86_399_999
 
 
 def describing_sql(query: ForeignQuery) -> str:
-    """Return a query whose result has the other side's types of ``query.columns``."""
+    """Return a SELECT of ``query.columns`` that can be prepared to learn their remote types."""
     names = ", ".join(quoted_name(column.name) for column in query.columns)
     return f"SELECT {names} FROM {quoted_name(query.schema, query.table)}"
 
 
 def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any], *, is_crate: bool) -> str:
-    """Return the query's SQL over the declared values. ``remote`` has the type oids of its columns."""
+    """Return the query's SQL, with remote columns cast to their declared types where that affects the result.
+
+    ``remote`` has the remote type oid of each column.
+    """
     reaches_infinity = any(
         parameter.type.kind in _TIMES and value is not None and not _FIRST_MS + 1 < value < _LAST_DAY_MS
         for parameter, value in zip(query.parameters, values, strict=True)
@@ -64,10 +67,11 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any],
 
 
 def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
+    """Return the SQL for a remote column: its name, or a cast to the declared type if the server has to convert it."""
     name, declared, remote = quoted_name(column.name), column.type, PARAMETER_TYPES.get(oid, TEXT)
     if declared.kind == "text" or declared.named or _is_exact(declared, remote):
         return name  # The planner casts text itself.
-    # These may round, so the server converts them in every query and not only in those that compare them.
+    # These conversions may round, so the server applies them in every query, not only in those that compare the column.
     is_rounded = any({declared.kind, remote.kind} <= kinds for kinds in (NUMERIC_KINDS - {"byte"}, _TIMES))
     if not (is_rounded or is_compared):
         return name
@@ -79,9 +83,12 @@ def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
 
 
 def _is_exact(declared: DataType, remote: DataType) -> bool:
-    """Return whether the server compares and adds its values as the declared ones would be. Its time zone is UTC."""
+    """Return True if the remote type compares and sums values exactly as the declared type would.
+
+    The connection's time zone is UTC.
+    """
     if declared.kind == "numeric" == remote.kind:
-        return declared.precision is None  # The other scale is unknown. PostgreSQL drops a cast that changes nothing.
+        return declared.precision is None  # The remote scale is unknown. PostgreSQL drops a no-op cast.
     return (
         declared.kind == remote.kind
         or (declared.is_integer and remote.is_integer)
@@ -104,7 +111,7 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
         is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
         element = declared.element if is_json and remote.element.kind == "object" else remote.element
         for infinite, moment in _finite_cells(remote.element).items() if remote.element.kind in _TIMES else ():
-            size = struct.pack(">i", len(moment))  # It stands before each element.
+            size = struct.pack(">i", len(moment))  # The length prefix of each element.
             cells = [cell and cell.replace(size + infinite, size + moment) for cell in cells]
         values = [None if cell is None else _array_decoder(element, oid, cell[3])(cell) for cell in cells]
     else:
@@ -120,14 +127,17 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
 
 @functools.lru_cache(maxsize=256)
 def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
-    """In PostgreSQL each value has its own number of dimensions."""
+    """Return a decoder for binary arrays with the given number of dimensions.
+
+    In PostgreSQL that number varies per value.
+    """
     for _ in range(min(max(dimensions, 1), ARRAY_DIMENSIONS_MAX)):
         element = array_of(element)
     return parameter_decoder(element, oid, is_binary=True)
 
 
 def _finite_cells(remote: DataType) -> dict[bytes, bytes]:
-    """Return the binary values that stand in for the two infinities."""
+    """Return a map from the binary encodings of the two infinities to the finite values that replace them."""
     code, bits, last = (">i", 31, _LAST_DAY_MS) if remote.kind == "date" else (">q", 63, _LAST_MS)
     encode = binary_encoder(remote)
     return {struct.pack(code, -(2**bits)): encode(_FIRST_MS), struct.pack(code, 2**bits - 1): encode(last)}

@@ -1,10 +1,11 @@
-"""The statements this node is the handler of, and the phases that run on it.
+"""Tracks the running and finished statements and phases of this node, and cancels them.
 
-In: statements that start and end, reasons to stop them. Out: the rows of sys.jobs, sys.operations and their logs, and
-cancelled scopes. A **job** is one statement on its handler; a KILL, a cancel request, ``statement_timeout``, a client
-that went away and an error all end in :meth:`Job.stop`, which cancels every scope the job has opened: there is no other
-way to stop work. The first reason wins. An **operation** is one phase on one node. Semantics: CrateDB's ``JobsLogs`` and
-``KILL`` docs. It knows nothing of plans and queries (see ``queries``, ``phases``).
+A **job** is one statement on its handler node. An **operation** is one phase on one node. They provide the rows of
+sys.jobs, sys.operations and their logs, with the semantics of CrateDB's ``JobsLogs`` and ``KILL``.
+
+KILL, a cancel request, ``statement_timeout``, a client disconnect and an error all lead to `Job.stop`, which cancels
+every scope that the job has opened. There is no other way to stop work, and the first reason wins. This module knows
+nothing about plans or queries.
 """
 
 from __future__ import annotations
@@ -33,18 +34,18 @@ if TYPE_CHECKING:
 SUPERUSER = "crate"
 _NEVER: Final = float("inf")
 
-#: The questions of subscribers. They come many times a second, so the log has only those that fail.
+#: The classification of subscribers' polling requests. They arrive many times a second, so only failures are logged.
 REPLICATION: Final = "REPLICATION"
 
 
 class Cancellable(Protocol):
-    """Work of a job that can be stopped: a trio.CancelScope, or a row that waits for the disk."""
+    """Cancellable work of a job: a trio.CancelScope, or a pending write that waits for the disk."""
 
     def cancel(self) -> None: ...
 
 
 class Job:
-    """One running statement. Its work happens inside :meth:`scope`, in as many scopes as it needs."""
+    """A running statement. All its work runs inside one or more `scope` blocks, so that it can be cancelled."""
 
     __slots__ = (
         "_deadline",
@@ -80,13 +81,15 @@ class Job:
         self.error: CrateError | None = None
         self.is_stopped = False
         self.is_finished = False
-        #: A query of this statement has given rows: it cannot be repeated as a whole any more.
+        #: True once a query of this statement has produced rows. The statement can then no longer be retried as a
+        #: whole.
         self.has_read = False
-        #: A bulk request goes on at the item that needs a new plan, so earlier queries do not prevent that.
+        #: True for a bulk request. It resumes at the item that needs a new plan, so earlier queries do not prevent a
+        #: retry.
         self.is_bulk = False
-        #: The rows of WITH queries that several steps of the statement read, by their numbers.
+        #: The rows of WITH queries that several steps of the statement read, keyed by query number.
         self.materialized: dict[int, MaterializedRows] = {}
-        #: What the client is told about files that the statement has read, if it has read any.
+        #: Warnings for the client about the files that the statement has read, or None if it has read none.
         self.file_report: FileReport | None = None
         self._timeout_s = timeout_s
         self._deadline = _NEVER if timeout_s is None else trio.current_time() + timeout_s
@@ -95,7 +98,7 @@ class Job:
 
     @property
     def entry(self) -> JobEntry:
-        """What is told of it; made when it is asked for."""
+        """Build the job's row for sys.jobs."""
         context = self.context
         return JobEntry(
             id=context.job_id,
@@ -110,14 +113,17 @@ class Job:
         return () if self.file_report is None else self.file_report.list_warnings()
 
     def next_run_id(self) -> str:
-        """A name for the next query this statement runs; unique in the cluster."""
+        """Return a cluster-wide unique id for the next query execution of this statement."""
         number = self._runs
         self._runs = number + 1
         return f"{self.context.job_id}/{number}"
 
     @contextlib.contextmanager
     def scope(self) -> Iterator[trio.CancelScope]:
-        """Work of this job: cancelled when the job is stopped or its time is over; then raises the reason."""
+        """Open a cancel scope that is cancelled when the job is stopped or times out.
+
+        The reason is then raised as an error.
+        """
         with trio.CancelScope(deadline=self._deadline) as scope:
             self._scopes.append(scope)
             if self.is_stopped:
@@ -130,11 +136,17 @@ class Job:
             raise self.stopped_error()
 
     def add(self, work: Cancellable) -> None:
-        """Work that is not done in a :meth:`scope`; ``cancel`` is called if the job is stopped, once or more."""
+        """Register work that runs outside a `scope`.
+
+        Its ``cancel`` is called, possibly more than once, if the job is stopped.
+        """
         self._scopes.append(work)
 
     def stop(self, error: CrateError | None) -> None:
-        """Stop all work of the job at its next await. None is for a client that does not want more rows."""
+        """Cancel all work of the job at its next await.
+
+        ``error`` is the reason, or None if the client wants no more rows.
+        """
         if not self.is_stopped:
             self.is_stopped = True
             self.error = error
@@ -142,7 +154,7 @@ class Job:
             scope.cancel()
 
     def stopped_error(self) -> CrateError:
-        """Why the job was stopped."""
+        """Return the error that explains why the job was stopped: the stored reason, a timeout, or JobKilled."""
         if self.error is not None:
             return self.error
         if not self.is_stopped and trio.current_time() >= self._deadline:
@@ -152,13 +164,13 @@ class Job:
 
 
 class Operation:
-    """One running phase; ``used_bytes`` is what it holds at most."""
+    """The counters of one phase that is running on this node. ``used_bytes`` is its peak memory use."""
 
     def __init__(self, entry: OperationEntry) -> None:
         self.entry = entry
         self.used_bytes = 0
         self.rows_read = self.rows_given = 0
-        #: To other nodes.
+        #: Bytes sent to other nodes.
         self.bytes_sent = 0
         self.bytes_spilled = 0
 
@@ -166,26 +178,30 @@ class Operation:
         self.bytes_spilled += size_bytes
 
     def uses(self, used_bytes: int) -> None:
+        """Record the current memory use, keeping the peak."""
         self.used_bytes = max(self.used_bytes, used_bytes)
 
     def snapshot(self) -> OperationEntry:
         return dataclasses.replace(self.entry, used_bytes=self.used_bytes)
 
 
-#: An ended statement: id, user, text, session, classification, end in ms, error, duration in s, rows. A plain tuple, because
-#: every read by key makes one and hardly any is ever looked at.
+#: A finished statement: id, user, SQL text, session, classification, end time in ms, error, duration in s, row count.
+#: It is a tuple because every read by key creates one and few are ever read.
 _Ended = tuple[str, str, str, int, str, int, str | None, float, int]
 
 
 class _JobsLog:
-    """The newest finished statements, bounded in number and in characters. Entries are built when they are asked for."""
+    """A log of the most recently finished statements, bounded in entries and characters.
+
+    Entry objects are built on demand.
+    """
 
     def __init__(self) -> None:
         self._rows: deque[_Ended] = deque()
         self._chars = 0
 
     def add(self, text: str, ended: _Ended) -> None:
-        """``text`` is the statement's."""
+        """Append a finished statement whose SQL is ``text``, and evict the oldest entries that exceed the limits."""
         rows = self._rows
         rows.append(ended)
         self._chars += len(text)
@@ -210,32 +226,36 @@ def _log_entry(ended: _Ended) -> JobLogEntry:
 
 
 class JobRegistry:
-    """What runs and what ran. Belongs to the trio thread; the four listings may be called from any."""
+    """The running and finished jobs and operations of a node.
+
+    It is used on the event loop. Only `jobs`, `jobs_log`, `operations` and `operations_log` may be called from any
+    thread.
+    """
 
     def __init__(self, *, clock: Clock, jobs_max: int = limits.JOBS_MAX) -> None:
         self._clock = clock
         self._jobs_max = jobs_max
         self._jobs: dict[str, Job] = {}
-        #: Grows with every statement that this node begins or notes.
+        #: A counter that increases whenever this node starts or logs a statement.
         self.begun = 0
         self._operations: dict[str, Operation] = {}
         self._operation_numbers = itertools.count()
         self._jobs_log = _JobsLog()
-        #: By kind of statement, since the start.
+        #: Duration statistics per statement classification, since the node started.
         self.durations: defaultdict[str, Durations] = defaultdict(Durations)
-        #: Called on the event loop.
+        #: Callbacks that are invoked on the event loop when a statement or a phase ends.
         self.on_statement: list[Callable[[Ended], None]] = []
         self.on_phase: list[Callable[[Ended], None]] = []
         self._operations_log: deque[OperationLogEntry] = deque(maxlen=limits.OPERATIONS_LOG_MAX)
 
     @property
     def has_room(self) -> bool:
-        """Whether :meth:`start` would register one more."""
+        """Return True if another job can be started without exceeding the limit."""
         return len(self._jobs) < self._jobs_max
 
     def start(self, context: StatementContext, *, classification: str, timeout_s: float | None) -> Job:
-        """Register the statement. Raises TooManyRequests."""
-        assert context.job_id not in self._jobs, f"job {context.job_id} runs already"
+        """Register a statement as a running job. Raises TooManyRequests if the node is at its limit."""
+        assert context.job_id not in self._jobs, f"job {context.job_id} is already running"
         if len(self._jobs) >= self._jobs_max:
             raise TooManyRequests(f"too many statements are running on this node (limit {self._jobs_max})")
         clock = self._clock
@@ -251,7 +271,7 @@ class JobRegistry:
         return job
 
     def finish(self, job: Job, *, error: str | None, rowcount: int) -> None:
-        """The statement has ended: out of sys.jobs, into the log. The first call counts."""
+        """Move a job from sys.jobs to the jobs log. Calls after the first are ignored."""
         if job.is_finished:
             return
         job.is_finished = True
@@ -269,7 +289,10 @@ class JobRegistry:
     def note(
         self, context: StatementContext, *, classification: str, started: float, error: str | None, rowcount: int
     ) -> None:
-        """Into the log only: also for a statement that ran without being registered, because it never waited."""
+        """Record a finished statement in the jobs log and the statistics, and notify the listeners.
+
+        This is also called for statements that never waited and so were never registered as jobs.
+        """
         self.begun += 1
         clock, text = self._clock, context.text
         if error is not None:
@@ -287,7 +310,7 @@ class JobRegistry:
         return self._jobs.get(job_id)
 
     def cancel(self, job_id: str, reason: CrateError | None) -> bool:
-        """Stop one job; False if there is no such job (any more)."""
+        """Stop the job with this id. Return False if no such job is running."""
         job = self._jobs.get(job_id)
         if job is None:
             return False
@@ -297,7 +320,10 @@ class JobRegistry:
         return True
 
     def kill(self, job_id: str | None, *, user: str, except_job_id: str) -> int:
-        """KILL on this node: how many statements were stopped. All but the superuser stop only their own."""
+        """Stop one job on this node, or all if ``job_id`` is None, and return the number stopped.
+
+        Users other than the superuser can stop only their own jobs.
+        """
         killed = 0
         for job in list(self._jobs.values()):
             own_id = job.context.job_id
@@ -318,7 +344,10 @@ class JobRegistry:
         context: StatementContext | None = None,
         stopped_by: Callable[[], CrateError | None] = lambda: None,
     ) -> Iterator[Operation]:
-        """A phase that runs here, for as long as the block; ``stopped_by`` tells why it was cancelled, if there was an error."""
+        """Register a phase in sys.operations for the duration of the block, and log it afterwards.
+
+        If the phase is cancelled, ``stopped_by`` supplies the error that caused it, if any.
+        """
         entry = OperationEntry(
             id=str(next(self._operation_numbers)),
             job_id=job_id,
@@ -369,12 +398,13 @@ class JobRegistry:
 
 
 def _operation_error(cause: BaseException, stopped_by: Callable[[], CrateError | None]) -> str | None:
+    """Return the error text for sys.operations_log, or None if the phase was cancelled without an error."""
     match cause:
         case CrateError() | Condition():
             return str(cause)
         case Exception():
             return "internal error, see the log of the node"
-        case _:  # cancelled: as a whole for a reason, or because its rows were not needed any more
+        case _:  # cancelled, either because the job was stopped or because the phase's rows were no longer needed
             reason = stopped_by()
             return None if reason is None else reason.message
 

@@ -1,10 +1,9 @@
-"""What a node knows about itself: the material of the sys tables, frozen or read on demand.
+"""Defines `LocalView`, the node-local data from which the sys tables are built.
 
-In: the job registry, the shard store and the cluster state of this node. Out: :class:`LocalView`, which
-``SystemTables.batch`` turns into rows of sys.jobs, sys.operations, sys.shards, sys.nodes and their kin. It is a module
-of its own so that the rows of system tables and the machinery of jobs do not import each other. What costs something to
-gather (logs of 10,000 entries, statistics of a thousand shards) is a callable: a table asks only for what it shows. All
-callables may be called on any thread.
+The view draws on the node's job registry, shard store and cluster state. ``SystemTables.batch`` turns it into the rows
+of sys.jobs, sys.operations, sys.shards, sys.nodes and similar tables. It is a separate module so that system tables and
+jobs do not import each other. Data that is expensive to collect (logs of 10,000 entries, statistics of a thousand
+shards) is provided by callables, so a table fetches only what it needs. Every callable may be called from any thread.
 """
 
 from __future__ import annotations
@@ -24,7 +23,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobEntry:
-    """A statement that runs on this node as its handler. ``classification`` is CrateDB's: SELECT, INSERT, DDL, …"""
+    """A running statement whose handler is this node.
+
+    ``classification`` uses CrateDB's values: SELECT, INSERT, DDL, …
+    """
 
     id: str
     username: str
@@ -36,12 +38,12 @@ class JobEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobLogEntry:
-    """A statement that has ended; ``error`` is None if it succeeded (or its client stopped reading)."""
+    """A finished statement. ``error`` is None if it succeeded or its client stopped reading."""
 
     job: JobEntry
     ended_ms: int
     error: str | None
-    #: Time it took on the monotonic clock.
+    #: Measured on the monotonic clock.
     duration_ms: float
     #: Rows returned or affected; negative if unknown.
     rowcount: int
@@ -78,7 +80,7 @@ class CursorEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionEntry:
-    """A client's session on this node, as the server tells it."""
+    """A client session on this node, as reported by the server."""
 
     id: int
     username: str
@@ -91,14 +93,16 @@ class SessionEntry:
     settings: tuple[tuple[str, str], ...] = ()
     cursors: tuple[CursorEntry, ...] = ()
     backend_pid: int = -1
-    #: As pg_stat_activity words it.
+    #: One of the values of pg_stat_activity's ``state`` column.
     state: str = "idle"
     prepared: tuple[PreparePlan, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConflictEntry:
-    """How many values this node has kept at a key of an object column, or in the object there, for one reason."""
+    """The number of conflicting values that this node has kept, for one reason, at or inside one key of an object
+    column.
+    """
 
     table_uuid: str
     column_oid: int
@@ -110,7 +114,7 @@ class ConflictEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobProgress:
-    """How far a COPY FROM is."""
+    """The progress of a COPY FROM."""
 
     bytes_done: int
     bytes_total: int
@@ -119,53 +123,55 @@ class JobProgress:
 
 @dataclass(slots=True, kw_only=True)
 class RecoveryProgress:
-    """How far a copy is that gets its files from another node. Changed while they come."""
+    """The progress of a shard copy that is receiving its files from another node. Updated in place as they arrive."""
 
     allocation_id: str
     started_s: float
-    #: Files and bytes: of the whole copy, found on the disk, and received.
+    #: File and byte counts: the total for the shard copy, those reused from the local disk, and those received.
     files: int
     files_reused: int
     files_recovered: int = 0
     bytes: int
     bytes_reused: int
     bytes_recovered: int = 0
-    #: When the last file was there.
+    #: The time at which the last file arrived.
     ended_s: float | None = None
 
 
 def no_recoveries() -> Mapping[tuple[str, int], RecoveryProgress]:
-    """For views of nodes without replicas."""
+    """Return an empty mapping. This is the default for nodes that have no replicas to recover."""
     return {}
 
 
 def no_progress(job_id: str) -> JobProgress | None:
-    """For jobs that do not tell, which are most."""
+    """Return None. This is the default, since most jobs report no progress."""
     return None
 
 
 def no_entries() -> tuple[()]:
-    """For what nobody keeps here (tests, tools, a node without a server)."""
+    """Return an empty tuple. This is the default for listings without a provider (tests, tools, a node without a
+    server).
+    """
     return ()
 
 
 def no_snapshots(repository: str) -> tuple[()]:
-    """For views of nodes that read no repositories."""
+    """Return an empty tuple. This is the default for nodes that read no repositories."""
     return ()
 
 
 def no_problem() -> None:
-    """For views of nothing that could be wrong."""
+    """Return None. This is the default for health checks without a provider."""
 
 
 def none() -> int:
-    """For views of nothing that could be counted."""
+    """Return 0. This is the default for counters without a provider."""
     return 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalView:
-    """One node's view of itself at the moment a statement reads it."""
+    """A node's own state at the time a statement reads a sys table."""
 
     node_id: str
     state: ClusterState
@@ -173,30 +179,30 @@ class LocalView:
     jobs_log: Callable[[], Sequence[JobLogEntry]]
     operations: Callable[[], Sequence[OperationEntry]]
     operations_log: Callable[[], Sequence[OperationLogEntry]]
-    #: The open shards of this node; ``shard.stats()`` gives their figures, ``state`` their routing.
+    #: The open shard copies of this node. ``shard.stats()`` has their metrics, and ``state`` has their routing.
     shards: Callable[[], Sequence[Shard]]
     sessions: Callable[[], Sequence[SessionEntry]] = no_entries
     conflicts: Callable[[], Sequence[ConflictEntry]] = no_entries
-    #: Where the node's shards are, for figures of that disk.
+    #: The directory of the node's shards, used for disk metrics.
     data_path: str = "/"
-    #: Job id → progress, for statements that tell.
+    #: Maps a job id to its progress, for statements that report it.
     progress: Callable[[str], JobProgress | None] = no_progress
-    #: (table uuid, shard) → how far a copy is that is filled with files, or was.
+    #: Maps (table uuid, shard) to the progress of a current or past file-based recovery.
     recoveries: Callable[[], Mapping[tuple[str, int], RecoveryProgress]] = no_recoveries
-    #: What is wrong with the node's disk.
+    #: Describes the problem with the node's disk, if there is one.
     disk_problem: Callable[[], str | None] = no_problem
-    #: Uuids of tables with files here that the cluster state does not have.
+    #: The uuids of tables that have files on this node but are not in the cluster state.
     dangling_tables: Callable[[], Sequence[str]] = no_entries
-    #: Changes of the cluster state that wait in this node's queue, as master.
+    #: The number of cluster state changes queued on this node as master.
     pending_changes: Callable[[], int] = none
-    #: Space that the disk keeps for further cluster states.
+    #: The disk space reserved for future cluster states.
     state_reserve_bytes: Callable[[], int] = none
-    #: The snapshots in a repository: key → head, or why it cannot be read.
+    #: Lists the snapshots of a repository as pairs of a key and either the head or the error from reading it.
     snapshot_heads: Callable[[str], Iterable[tuple[str, SnapshotHead | CrateError]]] = no_snapshots
-    #: No other node is asked by this statement.
+    #: True if the statement queries no other node, so this node answers for the whole cluster.
     speaks_for_all: bool = False
 
     @property
     def node(self) -> NodeInfo | None:
-        """This node in the cluster state; None before it has joined."""
+        """Return this node's entry in the cluster state, or None before it has joined."""
         return self.state.nodes.get(self.node_id)

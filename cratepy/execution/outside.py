@@ -1,18 +1,20 @@
-"""The one policy for connections that SQL makes a node open: files, buckets, repositories, databases and issuers.
+"""Decides which hosts a node may connect to on behalf of SQL: files, buckets, repositories, databases and token
+issuers.
 
-Which addresses a connection may reach depends on who named its host:
+The reachable addresses depend on who supplied the host name:
 
-====================================== ======== ================ ========== ==========
-named by                               public   private network  loopback   link-local
-====================================== ======== ================ ========== ==========
-a user, a file's URI, or a redirect    yes      no               no         no
-an administrator (privilege AL)        yes      yes              no         no
-the superuser                          yes      yes              yes        no
-====================================== ======== ================ ========== ==========
+  ====================================== ======== ================ ========== ==========
+  named by                               public   private network  loopback   link-local
+  ====================================== ======== ================ ========== ==========
+  a user, a file's URI, or a redirect    yes      no               no         no
+  an administrator (privilege AL)        yes      yes              no         no
+  the superuser                          yes      yes              yes        no
+  ====================================== ======== ================ ========== ==========
 
-Servers trust clients on their own machine, and clouds hand out the machine's credentials at a link-local address.
-``files.allowed_networks`` opens networks for everything that speaks HTTP; ``fdw.allow_local`` opens the node's machine
-for databases. Callers connect to the returned addresses, never to the name: a second DNS lookup could return others.
+Loopback is restricted because servers trust clients on their own machine, and link-local because clouds serve the
+machine's credentials there. ``files.allowed_networks`` allows further networks for all HTTP connections, and
+``fdw.allow_local`` allows the node's own machine for databases. Callers must connect to the returned IP addresses, not
+the host name: a second DNS lookup could return others (DNS rebinding).
 """
 
 from __future__ import annotations
@@ -34,17 +36,22 @@ _NAT64: Final = ip_network("64:ff9b::/96")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outside:
-    """The settings of the policy, and what else statements may read from outside the cluster."""
+    """The policy for outgoing connections, plus the scratch directory and uploads that statements use to read external
+    data.
+    """
 
     allowed_networks: tuple[str, ...] = ()
     allows_local_databases: bool = False
-    #: For files that are needed whole; None is the system's directory.
+    #: The directory for files that must be downloaded whole. None means the system's temporary directory.
     scratch_path: Path | None = None
-    #: The bodies of the uploads that are being loaded, by their ``upload://`` addresses.
+    #: The bodies of the uploads that are being loaded, keyed by their ``upload://`` URIs.
     uploads: dict[str, bytes] = field(default_factory=dict)
 
     def resolve(self, host: str, *, protocol: Literal["http", "postgres"], named_by: Authority) -> list[str]:
-        """Return the host's addresses if all of them may be reached. Blocks. Raises MissingPrivilege, RemoteFailed."""
+        """Resolve a host name and return its IP addresses, provided that the policy allows all of them.
+
+        This blocks. Raises MissingPrivilege for a forbidden address and RemoteFailed if the lookup fails.
+        """
         addresses = _look_up(host)
         for address in addresses:
             if _may_reach(address, named_by):
@@ -60,11 +67,15 @@ class Outside:
         return list(map(str, addresses))
 
     def resolve_database(self, host: str, user: str) -> list[str]:
-        """Resolve a foreign server or a publisher, both of which only administrators can define, for this user."""
+        """Return the IP addresses of a foreign server or publisher, if the policy lets this user connect to them.
+
+        Only administrators can define such servers, so the host counts as named by at least an administrator.
+        """
         return self.resolve(host, protocol="postgres", named_by="superuser" if user == SUPERUSER else "administrator")
 
 
 def _may_reach(address: IPv4Address | IPv6Address, named_by: Authority) -> bool:
+    """Return True if the default policy allows the address, given who named the host."""
     if address in _NAT64:
         address = IPv4Address(address.packed[-4:])
     if address.is_link_local:

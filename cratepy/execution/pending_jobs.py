@@ -1,8 +1,8 @@
-"""What starting a statement gives: its answer, the promise of one, or word that it needs a task.
+"""Defines jobs that complete through a callback instead of a task.
 
-A task that waits for the one fsync of a single-row insert, or for another node that has a row, takes as long as the work itself. So a statement that
-waits for a single thing is a job with a completion callback: it is called on the event loop, once, with the answer, the error,
-or the reason why the job was stopped.
+A task that waits for the fsync of a single-row insert, or for a row from another node, costs as much as the work
+itself. A statement that waits for one event is therefore a job with a completion callback. The callback is called
+exactly once, on the event loop, with the answer, the error, or the reason why the job was stopped.
 """
 
 from __future__ import annotations
@@ -14,23 +14,26 @@ from typing import Any
 from cratepy.errors import CrateError
 from cratepy.execution.jobs import Job, JobRegistry
 
-#: How many rows were written, or the rows of a query.
+#: The number of rows written, or the rows of a query.
 Answer = int | list[tuple[Any, ...]]
 #: The completion callback.
 OnAnswer = Callable[[Answer | CrateError], None]
 
 
 class Unanswered(Enum):
-    """Why there is no answer yet."""
+    """The reason why starting a statement did not return an answer."""
 
-    #: The completion callback will be called, or has been.
+    #: The completion callback will be called, or already has been.
     PENDING = "pending"
-    #: Nothing was done, and nobody will be called: execute the statement in a task.
+    #: Nothing was done and the callback will not be called. The caller must execute the statement in a task.
     NEEDS_TASK = "needs task"
 
 
 class PendingJob:
-    """Ends once: by :meth:`arrive`, or by :meth:`cancel` of its job (what was begun is done nevertheless)."""
+    """A job that waits for a single event. It ends exactly once, through `complete` or `cancel`.
+
+    Cancelling does not undo work that has already started.
+    """
 
     __slots__ = ("_jobs", "_on_answer", "job")
 
@@ -44,7 +47,10 @@ class PendingJob:
         self.arrive(self.job.stopped_error())
 
     def arrive(self, answer: Answer | CrateError) -> None:
-        """The answer holds, whatever happens to this node."""
+        """Finish the job and pass the answer to the completion callback, unless the job has already finished.
+
+        Call this only when the answer would survive a failure of this node.
+        """
         if self.job.is_finished:
             return
         if isinstance(answer, CrateError):

@@ -1,4 +1,4 @@
-"""Knows who executes which plan: every statement that is no query comes by here."""
+"""Dispatches the plan of every statement other than a query to the service that executes it."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ if TYPE_CHECKING:
 
 
 class PlanExecutor:
-    """See the module."""
+    """Executes writes, DDL and administrative plans by delegating to the responsible service."""
 
     def __init__(
         self,
@@ -114,7 +114,10 @@ class PlanExecutor:
         self._external = external
 
     async def execute(self, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
-        """Within the scope of the statement's job."""
+        """Execute a plan that is not a query and return its result.
+
+        Call this within the scope of the statement's job.
+        """
         state = self._cluster.state
         if state.version > compiled.state_version:  # A privilege may have been revoked since the plan was made.
             authorize_plan(plan, state, Access(state.roles, context.user))
@@ -180,7 +183,7 @@ class PlanExecutor:
                 notices = () if plan.notice is None else (plan.notice,)
                 return Result(columns=compiled.columns, rowcount=plan.rowcount, notices=notices)
             case QueryPlan():
-                raise AssertionError("queries have their own scopes")
+                raise AssertionError("a query plan is not executed here: it needs its own cancel scopes")
             case (
                 SetPlan()
                 | ResetPlan()
@@ -197,12 +200,14 @@ class PlanExecutor:
                 | PreparePlan()
                 | ExecutePlan()
             ):
-                raise AssertionError(f"{type(plan).__name__} is the session's")
+                raise AssertionError(f"{type(plan).__name__} must be executed by the session")
             case _:
                 assert_never(plan)
 
     async def _create_as(self, plan: CreateTableAsPlan, context: StatementContext) -> Result:
-        """Everybody sees the rows of the new table at once."""
+        """Execute CREATE TABLE AS: create the table, insert the rows, and refresh so that they are
+        visible immediately.
+        """
         created = await run_command(plan.command, self._cluster)
         if created.rowcount == 0:
             return created
@@ -211,6 +216,8 @@ class PlanExecutor:
         return result
 
     async def _chain(self, plan: ChainPlan, compiled: CompiledStatement, context: StatementContext) -> Result:
+        """Execute a multi-step write. The target table of a MERGE is refreshed first."""
+
         async def run(step: Plan, given: StatementContext) -> Result:
             return await (
                 self._run_query(step, given) if isinstance(step, QueryPlan) else self.execute(step, compiled, given)
@@ -223,7 +230,7 @@ class PlanExecutor:
         return await run_chain(plan, context, run)
 
     async def _truncate(self, plan: DeletePlan, context: StatementContext) -> Result:
-        """Delete every row written up to now, and let searches see it at once."""
+        """Delete every row written so far, refreshing before and after so that queries see the effect immediately."""
         refresh = RefreshPlan(tables=(plan.table_uuid,))
         await self._writes.refresh(refresh)
         result = await self._writes.delete(plan, context)
@@ -231,7 +238,7 @@ class PlanExecutor:
         return result
 
     async def _check_empty(self, table_uuid: str, context: StatementContext) -> None:
-        """Raises UnsupportedFeature if the table has rows. One that is written at this moment may still get some."""
+        """Raise UnsupportedFeature if the table has rows. A concurrent write may still add rows after the check."""
         table = self._cluster.state.current(table_uuid)
         if table is None:
             return

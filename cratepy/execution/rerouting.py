@@ -1,6 +1,7 @@
-"""Repeats statements whose plan puts them where a shard is no more: compiled again against a newer cluster state, a bounded number of times.
+"""Retries statements whose plan has stale shard routing, by recompiling them against a newer cluster state.
 
-Only what has neither given nor written a row raises StaleRouting, so nothing is done twice.
+The number of retries is bounded. StaleRouting is raised only before a statement has returned or written any row, so a
+retry repeats no work.
 """
 
 from __future__ import annotations
@@ -21,16 +22,16 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-#: Compiles the statement again, against the newest cluster state without these nodes. Raises what compiling raises.
+#: Recompiles a statement against the latest cluster state, avoiding the given nodes. Compilation errors propagate.
 Recompile = Callable[[CompiledStatement, StatementContext, Collection[str]], Awaitable[CompiledStatement]]
 
 
 class Rerouting:
-    """See the module."""
+    """Recompiles and retries statements that fail with StaleRouting."""
 
     def __init__(self, *, cluster: ClusterService, recompile: Recompile | None) -> None:
         self._cluster = cluster
-        #: The server's, which alone may import both halves.
+        #: Supplied by the server, the only layer that may import both the compiler and the executor.
         self.recompile = recompile
 
     async def repeated(
@@ -40,12 +41,15 @@ class Rerouting:
         context: StatementContext,
         attempt: Callable[[CompiledStatement], Awaitable[_T]],
     ) -> _T:
-        """Attempt the statement, again and again while its routing is stale."""
+        """Call ``attempt`` and return its result, recompiling and retrying whenever it raises StaleRouting.
+
+        Raises ShardUnavailable after too many attempts.
+        """
         for _ in range(limits.ROUTING_RETRIES_MAX):
             try:
                 return await attempt(compiled)
             except StaleRouting as stale:
-                job.materialized.clear()  # The next plan may give other columns.
+                job.materialized.clear()  # The new plan may produce different columns.
                 with job.scope():
                     compiled = await self._compiled_again(compiled, context, stale)
         raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")
@@ -53,14 +57,18 @@ class Rerouting:
     async def _compiled_again(
         self, compiled: CompiledStatement, context: StatementContext, stale: StaleRouting
     ) -> CompiledStatement:
-        """The statement for a cluster state newer than the one it was compiled with. Raises CrateError if none comes."""
+        """Recompile a statement after StaleRouting, either avoiding unreachable nodes or after waiting for a newer
+        cluster state.
+
+        Raises CrateError if no newer state arrives in time.
+        """
         if self.recompile is None or not compiled.may_recompile:
             raise unroutable_error(stale)
         if isinstance(stale, Unroutable) and stale.nodes:
             try:
                 return await self.recompile(compiled, context, self._unreachable(stale.nodes))
             except ShardUnavailable:
-                pass  # There are no other copies: the master has to do something about it.
+                pass  # No other shard copy is available, so wait for the master to reroute.
         wanted = stale.shards if isinstance(stale, Unroutable) else ()
         is_opening = any_opening(self._cluster.state, wanted)
         if not await wait_routing(
@@ -72,6 +80,6 @@ class Rerouting:
         return await self.recompile(compiled, context, ())
 
     def _unreachable(self, nodes: Collection[str]) -> set[str]:
-        """These and all others that this node has no connection to."""
+        """Return the given nodes plus all other nodes that this node is not connected to."""
         known, transport = self._cluster.state.nodes, self._cluster.transport
         return {*nodes, *(n for n in known if n != self._cluster.node_id and not transport.connected(n))}

@@ -1,8 +1,8 @@
-"""What executing a statement gives back: a count, a few rows, or a stream of batches.
+"""Defines `Result`, the outcome of a statement: a row count, a few rows, or a stream of batches.
 
-In: what a service made. Out: :class:`Result`, read by the session. A Result with a stream owns its job: it has to be
-drained, fail, or be closed with :meth:`Result.aclose`; until then the job stands in sys.jobs. Batches have the in-flight
-schema (``c<id>`` fields of ``columns``). It is a module of its own because every service makes Results and the server reads them.
+A Result with a stream owns its job, which stays in sys.jobs until the stream is drained, fails, or is closed with
+`Result.aclose`. Batches use the execution representation, with a field ``c<id>`` for each of ``columns``. This is a
+separate module because every service creates Results and the server reads them.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from cratepy.errors import CrateError
 from cratepy.model.relations import OutputColumn
 from cratepy.records import dataclass
 
-#: ``rowcount`` of what has no number of rows (ALTER, or a stream that is not drained).
+#: The ``rowcount`` of a statement that has no row count (ALTER), or of a stream that has not been read.
 UNKNOWN_ROWS = -1
 
 
 class BatchSource(Protocol):
-    """Where a Result's batches come from: a job that runs on while they are read."""
+    """The source of a Result's batches: a job that keeps running while they are read."""
 
     async def receive(self) -> pa.RecordBatch | None:
-        """The next batch; None at the end. Raises the CrateError that ended the job."""
+        """Return the next batch, or None at the end. Raises the CrateError that ended the job."""
 
     async def aclose(self) -> None:
-        """Stop the job; returns when it is gone. May be called at any time, more than once."""
+        """Stop the job and wait until it has ended. May be called at any time, and more than once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,10 @@ class BulkItem:
 
 
 def runs_of(items: Sequence[BulkItem]) -> Iterator[tuple[BulkItem, int]]:
-    """Neighbours that are the same object, as one with their number: mostly all of them are."""
+    """Run-length encode bulk items as (item, count) pairs.
+
+    Only the common case is compressed, in which all items are the same object. Otherwise each item has a count of 1.
+    """
     if items and all(map(partial(operator.is_, items[0]), items)):
         yield items[0], len(items)
     else:
@@ -52,10 +55,10 @@ def runs_of(items: Sequence[BulkItem]) -> Iterator[tuple[BulkItem, int]]:
 class Result:
     """The outcome of one statement.
 
-    ``columns`` is None for a statement without a result set; then ``rowcount`` is final. With columns the rows are
-    either in ``rows`` (SQL values, of reads by key and other small answers) or come from :meth:`receive`;
-    ``rowcount`` counts what was received and is final at the end. ``notices`` and ``warnings`` are told beside a success:
-    what had no effect, and what the client would want to have known.
+    ``columns`` is None for a statement without a result set, and ``rowcount`` is then final. Otherwise the rows are
+    either in ``rows`` (SQL values, for reads by key and other small results) or come from `receive`, in which case
+    ``rowcount`` counts the rows received so far. ``notices`` and ``warnings`` accompany a success: notices report what
+    had no effect, and warnings report problems that the client should know about.
     """
 
     def __init__(
@@ -74,7 +77,7 @@ class Result:
         self.rows = rows
         self.notices = notices
         self._warnings = warnings
-        #: Gives the warnings that arise while the rows are read.
+        #: Returns the warnings that arise while the rows are being read.
         self.late_warnings: Callable[[], tuple[str, ...]] = tuple
         self._ready = deque(batches)
         self._source = source
@@ -86,7 +89,7 @@ class Result:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The warnings so far. Those of a stream are complete when its last batch was received."""
+        """Return the warnings so far. For a stream they are complete only after the last batch has been received."""
         return self._warnings + self.late_warnings()
 
     @warnings.setter
@@ -94,9 +97,9 @@ class Result:
         self._warnings = warnings
 
     async def receive(self) -> pa.RecordBatch | None:
-        """The next batch of rows, never an empty one; None at the end. Raises the CrateError that ended the job.
+        """Return the next non-empty batch, or None at the end. Raises the CrateError that ended the job.
 
-        Not for a Result with ``rows``. Cancelling the caller while it waits here stops the job.
+        Do not call this on a Result that has ``rows``. Cancelling the caller while it waits here stops the job.
         """
         if self._ready:
             batch = self._ready.popleft()
@@ -114,7 +117,7 @@ class Result:
         return batch
 
     async def aclose(self) -> None:
-        """Stop the job, if there is one that still runs. May be called more than once, and after the end."""
+        """Stop the job if it is still running. May be called more than once, and after the end of the stream."""
         self._ready.clear()
         source, self._source = self._source, None
         if source is not None:

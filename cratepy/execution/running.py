@@ -1,10 +1,9 @@
-"""Runs operators over rows that are here, by the executor that suits their number: this is where it is chosen.
+"""Runs operators over local rows, choosing the executor by the number of rows.
 
-In: a relation, and its inputs or a function that reads them. Out: :class:`Ran`. A few rows are computed in Python, in microseconds; more
-by one call of the engine. A stream of the engine costs half a millisecond more than a call, but a
-call cannot be stopped in the middle (``reference``: DataFusion's ``collect``), so only what touches a bounded number of rows
-is called. The bound follows the operators: joins multiply, everything that makes rows of
-its own (table functions, recursion) is unbounded.
+A few rows are computed in Python, in microseconds. More rows use a single engine call, and unbounded work uses an
+engine stream. A stream costs half a millisecond more than a call, but a call (DataFusion's ``collect``) cannot be
+cancelled midway, so it is used only when the number of rows has a small upper bound. The bound is derived from the
+operators: joins multiply their inputs, and operators that generate rows (table functions, recursion) are unbounded.
 """
 
 from __future__ import annotations
@@ -54,17 +53,20 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Ran:
-    """The whole answer, as rows or as batches; with neither, what the engine's stream has to start with."""
+    """The result of running operators locally: the complete ``rows`` or ``batches``.
+
+    If it has neither, the caller must start an engine stream over ``inputs``.
+    """
 
     rows: Rows | None = None
     batches: list[pa.RecordBatch] | None = None
     inputs: Sequence[FragmentInput] = ()
 
     def as_rows(self, columns: Sequence[OutputColumn]) -> Rows:
-        """An answer that came whole."""
+        """Return a complete result as rows of SQL values, converting batches if necessary."""
         if self.rows is not None:
             return self.rows
-        assert self.batches is not None, "not answered"
+        assert self.batches is not None, "the result has neither rows nor batches"
         for batch in self.batches:
             reserve_for_rows("the rows of the result", batch)
         return [row for batch in self.batches for row in rows_of_batch(batch, columns)]
@@ -80,10 +82,13 @@ async def run(
     values_here_max: int = VALUES_MAX,
     may_stream: bool = True,
 ) -> Ran:
-    """The answer over all inputs, in the engine's order. Raises CrateError.
+    """Evaluate a relation over its inputs, in Python or with one engine call, or return the inputs for an engine
+    stream.
 
-    A function that reads them is called on a worker thread, and few rows are computed there; of inputs that are here
-    at most ``values_here_max`` values are computed on the event loop. Without ``may_stream`` the answer comes whole however many rows there are.
+    ``inputs`` are in the engine's leaf order. If ``inputs`` is a function, it is called on a worker thread, where a
+    small result is also computed. Inputs that are already in memory are computed on the event loop if they have at most
+    ``values_here_max`` values. If ``may_stream`` is False, the complete result is returned whatever its size. Raises
+    CrateError.
     """
     arrays = None if inputs else unnested_arrays(relation, context)
     if arrays is not None:
@@ -106,6 +111,7 @@ async def run(
 def _read_and_run(
     relation: Relation, read: Callable[[], Sequence[Input]], context: StatementContext
 ) -> tuple[list[FragmentInput], Rows | None]:
+    """Read the inputs and evaluate the relation in Python if they are small. Otherwise return them for the engine."""
     inputs = read()
     rows = few_rows(relation, inputs, context)
     return ([], rows) if rows is not None else (_for_engine(inputs), None)
@@ -116,14 +122,20 @@ def _for_engine(inputs: Sequence[Input]) -> list[FragmentInput]:
 
 
 def is_short(relation: Relation, input_rows: Sequence[int], context: StatementContext) -> bool:
-    """``input_rows`` are the rows of each input leaf, in the engine's order."""
+    """Return True if the relation touches few enough rows to be run in one engine call, which cannot be cancelled.
+
+    ``input_rows`` has the row count of each input leaf, in the engine's order.
+    """
     if not all(is_open(path, context.settings) for path in (AccessPath.SHORT_FRAGMENTS, AccessPath.IN_MEMORY)):
         return False
     return rows_touched(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
 
 
 def rows_touched(relation: Relation, inputs: Iterator[int]) -> float:
-    """An upper bound of the rows any operator of the tree gives; takes the inputs' rows in order."""
+    """Return an upper bound on the number of rows that any operator of the tree produces.
+
+    ``inputs`` yields the row counts of the leaves in order.
+    """
     match relation:
         case Scan() | KeyRead() | RowCount() | SystemScan() | ExchangeInput():
             return next(inputs)

@@ -1,6 +1,7 @@
-"""Draws numbers from sequences. A node reserves a range in the cluster state and hands it out from memory.
+"""Allocates values from sequences. Each node reserves a range in the cluster state and serves it from memory.
 
-So numbers are unique in the cluster, and rise on each node; they have gaps, and those of two nodes do not tell which came first.
+Values are therefore unique across the cluster and monotonic on each node. They have gaps, and values from different
+nodes do not reflect the order of allocation.
 """
 
 from __future__ import annotations
@@ -18,12 +19,13 @@ from cratepy.model.sequences import Counter, SequenceDefinition
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
-#: The highest value in the column that owns a sequence (the lowest, if it falls); None without rows.
+#: Returns the highest value in the column that owns a sequence (the lowest if it descends), or None if there are no
+#: rows.
 FarthestValue = Callable[[SequenceDefinition], Awaitable[int | None]]
 
 
 class _Reserved:
-    """What this node has left of one sequence."""
+    """The unused part of the range that this node has reserved from one sequence."""
 
     def __init__(self) -> None:
         self.numbers = range(0)
@@ -33,7 +35,7 @@ class _Reserved:
 
 
 class Sequences:
-    """See the module. On the event loop."""
+    """Implements ``nextval`` and ``setval`` for one node. Used on the event loop."""
 
     def __init__(self, cluster: ClusterService, farthest: FarthestValue) -> None:
         self._cluster = cluster
@@ -41,7 +43,10 @@ class Sequences:
         self._reserved: dict[str, _Reserved] = {}
 
     async def draw(self, sequence: SequenceDefinition, count: int, drawn: dict[str, int] | None) -> list[int]:
-        """So many numbers; the last is noted in ``drawn``. Raises SequenceExhausted, and what a command may."""
+        """Return the next ``count`` values of a sequence, and record the last one in the session's map ``last_values``.
+
+        Raises SequenceExhausted, and the errors of a cluster state command.
+        """
         own = self._of(sequence.key)
         async with own.lock:
             counter = self._cluster.state.counters.get(sequence.key)
@@ -56,7 +61,10 @@ class Sequences:
         return numbers
 
     async def set(self, sequence: SequenceDefinition, value: int, drawn: dict[str, int], *, is_taken: bool) -> None:
-        """``setval``."""
+        """Set a sequence's current value (``setval``).
+
+        If ``is_taken`` is False, the next allocation returns ``value`` itself.
+        """
         low, high = sequence.options.minimum, sequence.options.maximum
         if not low <= value <= high:
             raise NumericOverflow(
@@ -67,6 +75,10 @@ class Sequences:
             _note(drawn, sequence, value)
 
     def _of(self, key: str) -> _Reserved:
+        """Return this node's reservation for a sequence.
+
+        Creating a new one also discards those of dropped sequences.
+        """
         if key not in self._reserved:
             counters = self._cluster.state.counters
             self._reserved = {
@@ -76,6 +88,10 @@ class Sequences:
         return self._reserved[key]
 
     async def _reserve(self, sequence: SequenceDefinition, own: _Reserved, count: int) -> None:
+        """Reserve at least ``count`` values in the cluster state, retrying on conflicts with other nodes.
+
+        The number of extra values reserved doubles each time, up to a limit.
+        """
         options, step = sequence.options, sequence.options.increment
         end = options.maximum if step > 0 else options.minimum
         for _ in range(limits.SEQUENCE_CONFLICTS_MAX):
@@ -95,14 +111,21 @@ class Sequences:
             own.numbers, own.epoch = numbers, counter.epoch
             own.ahead = min(2 * max(own.ahead, count), limits.SEQUENCE_RANGE_MAX)
             return
-        raise VersionConflict(f"Other nodes were first to reserve numbers of {sequence.name} again and again")
+        raise VersionConflict(
+            f"Could not reserve values of sequence {sequence.name}: too many conflicts with other nodes"
+        )
 
     async def _wait_moved(self, key: str, seen: Counter | None) -> None:
+        """Wait for a limited time until the sequence's counter in the local cluster state differs from ``seen``."""
         with trio.move_on_after(limits.ROUTING_WAIT_S):
             await self._cluster.wait_for(lambda state: state.counters.get(key) != seen, timeout_s=float("inf"))
 
     async def _first_counter(self, sequence: SequenceDefinition) -> Counter:
-        """A column's sequence begins behind the rows that are there: they may be restored, subscribed or loaded with their ids."""
+        """Return the initial counter of a sequence that has not been used yet.
+
+        A column's sequence starts after the column's existing values, because rows may have been restored, replicated
+        or loaded with their ids.
+        """
         start, step = sequence.options.start, sequence.options.increment
         farthest = None if sequence.owner is None else await self._farthest(sequence)
         if farthest is None or (farthest - start) // step < 0:
@@ -111,6 +134,7 @@ class Sequences:
 
 
 def _note(drawn: dict[str, int] | None, sequence: SequenceDefinition, value: int) -> None:
+    """Record a session's latest value of a sequence, evicting the oldest entry if the map is full."""
     if drawn is not None:
         drawn.pop(sequence.key, None)
         drawn[sequence.key] = value

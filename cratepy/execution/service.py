@@ -1,9 +1,8 @@
-"""The job execution service: a compiled statement in, a Result out.
+"""Executes compiled statements and returns their results. This is the entry point of the ``execution`` package.
 
-The front door of ``execution``. Each statement is a job in the registry for as long as it runs; whatever ends it badly is turned into one CrateError
-here. Queries go to :mod:`~cratepy.execution.distributed.queries`, all others to :mod:`~cratepy.execution.plans`.
-
-Plans of the session (SET, SHOW, cursors, transactions) never come here.
+Each statement is registered as a job while it runs, and any failure is converted to a single CrateError here. Queries
+go to :mod:`~cratepy.execution.distributed.queries` and all other statements to :mod:`~cratepy.execution.plans`. Session
+statements (SET, SHOW, cursors, transactions) never reach this module.
 """
 
 from __future__ import annotations
@@ -87,7 +86,7 @@ log = logging.getLogger(__name__)
 
 
 class ExecutionService:
-    """Runs the statements of one node's clients, and this node's part of other nodes' statements."""
+    """Runs the statements of this node's clients, and this node's share of other nodes' statements."""
 
     def __init__(
         self,
@@ -203,11 +202,13 @@ class ExecutionService:
 
     @property
     def statements_begun(self) -> int:
-        """Grows with every statement of this node's clients."""
+        """Return a counter that increases with every statement from this node's clients."""
         return self._jobs.begun
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Answer other nodes, open and refresh shards, run queries; until cancelled."""
+        """Register the request handlers and run the background tasks (replication, shard lifecycle, refresh) until
+        cancelled.
+        """
         async with trio.open_nursery() as nursery:
             self._starter.nursery = nursery
             self._queries.start(nursery)
@@ -232,9 +233,10 @@ class ExecutionService:
     async def execute(
         self, compiled: CompiledStatement, context: StatementContext, *, timeout_s: float | None
     ) -> Result:
-        """Run a statement in the caller's task. A Result that streams owns the job until it is drained, failed or closed.
+        """Execute a statement in the caller's task and return its result.
 
-        Raises the CrateError that ended the statement; cancelling the caller stops it on all nodes.
+        A streaming Result owns the job until it is drained, fails or is closed. Raises the CrateError that ended the
+        statement. Cancelling the caller stops the statement on all nodes.
         """
         rows = self._starter.answer(compiled.plan, context)
         if rows is not None:
@@ -258,10 +260,13 @@ class ExecutionService:
         return result
 
     def _copy_in_background(self, compiled: CompiledStatement, context: StatementContext) -> Result:
-        """Its end is told in sys.jobs_log and in the node's log."""
+        """Start a COPY as a background job and return immediately.
+
+        Its outcome appears in sys.jobs_log and the node's log.
+        """
         if self._starter.nursery is None or self._background_copies >= limits.BACKGROUND_COPIES_MAX:
             raise TooManyRequests(
-                f"A node runs at most {limits.BACKGROUND_COPIES_MAX} COPY statements that nobody waits for"
+                f"A node runs at most {limits.BACKGROUND_COPIES_MAX} COPY statements in the background"
             )
 
         async def copy() -> None:
@@ -276,10 +281,15 @@ class ExecutionService:
 
         self._background_copies += 1
         self._starter.nursery.start_soon(copy)
-        return Result(notices=(f"COPY goes on as job {context.job_id}: see sys.jobs, then sys.jobs_log",))
+        return Result(
+            notices=(f"COPY continues in the background as job {context.job_id}: see sys.jobs, then sys.jobs_log",)
+        )
 
     async def describe_files(self, call: FileCall, context: StatementContext, *, timeout_s: float | None) -> FileTable:
-        """The columns of files. That may take as long as reading them, so it is a job."""
+        """Infer the columns of the files of a table function.
+
+        This runs as a job because it can take as long as reading them.
+        """
         job = self._jobs.start(context, classification="MANAGEMENT", timeout_s=timeout_s)
         try:
             with job.scope():
@@ -310,7 +320,7 @@ class ExecutionService:
     def start(
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
     ) -> Answer | Unanswered:
-        """See :meth:`Starter.start`."""
+        """Answer or start a statement inline on the event loop if possible. See `FastPath.start` for the protocol."""
         return self._starter.start(compiled, context, on_answer, has_timeout=has_timeout)
 
     async def execute_bulk(
@@ -322,9 +332,10 @@ class ExecutionService:
         timeout_s: float | None,
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
-        """Run a write once per row of parameters; one item per row, in order.
+        """Execute a write once for each row of parameters, and return one item per row, in order.
 
-        ``stops_at_error``: rows behind the first that fails are not written, and their items mean nothing or are left out.
+        With ``stops_at_error``, rows after the first failure are not written, and their items are meaningless or
+        omitted.
         """
         await self._check_master(compiled.plan)
         job = self._jobs.start(context, classification=classification(compiled.plan), timeout_s=timeout_s)
@@ -354,7 +365,11 @@ class ExecutionService:
         return items
 
     async def _check_master(self, plan: Plan) -> None:
-        """Without a master nobody knows whose writes would be lost. Raises NoMaster."""
+        """Require an elected master if the plan writes, or if it reads tables while the node refuses reads. Raises
+        NoMaster.
+
+        Without a master, a node cannot know whether its writes would be lost.
+        """
         if self._cluster.has_master:
             return
         match plan:
@@ -368,21 +383,22 @@ class ExecutionService:
                 pass
 
     async def show_writes(self, tables: Collection[str]) -> None:
-        """Let searches see what was written to these tables and partitions.
+        """Refresh the given tables and partitions so that queries see the latest writes.
 
-        It is only tried, for a while: a full disk or a node that is gone keeps nobody from reading.
+        This is best effort and has a timeout: a full disk or a lost node must not block reads.
         """
         try:
             with trio.move_on_after(limits.SHOW_WRITES_WAIT_S):
                 await self._writes.refresh(RefreshPlan(tables=tuple(sorted(tables))))
-        except* CrateError as errors:  # Shards are refreshed side by side, so their errors come in groups.
-            log.info("a search does not see the newest rows: %r", errors.exceptions[0])
+        except* CrateError as errors:  # Shards refresh concurrently, so their errors come as a group.
+            log.info("could not refresh before a query, which may miss the latest writes: %r", errors.exceptions[0])
 
     async def run_query(self, plan: QueryPlan, context: StatementContext) -> Result:
-        """A query as part of a statement that runs already (INSERT … SELECT, the rows an UPDATE changes).
+        """Run a query on behalf of a running statement, such as INSERT … SELECT or the search for the rows of an
+        UPDATE.
 
-        Raises StaleRouting only before the statement's first query has given rows: then nothing was written, and the whole
-        statement is repeated.
+        StaleRouting is raised only before the statement's first query has produced rows. Nothing has been written at
+        that point, so the whole statement can be retried.
         """
         job = self._jobs.job(context.job_id)
         assert job is not None, f"job {context.job_id} is not running here"
@@ -398,15 +414,17 @@ class ExecutionService:
         return result
 
     async def finish_runs(self) -> None:
-        """Return when this node has done its part in the queries that are running, those of other nodes' clients, too."""
+        """Wait until this node has finished its share of all running queries, including those of other
+        nodes' clients.
+        """
         await self._runs.wait_ended()
 
     def cancel(self, job_id: str, reason: CrateError | None = None) -> bool:
-        """Stop a statement of this node's clients; False if it does not run (any more)."""
+        """Stop a statement whose handler is this node. Return False if it is not running."""
         return self._jobs.cancel(job_id, reason)
 
     def local_view(self) -> LocalView:
-        """What this node knows about itself now."""
+        """Return a view of this node's current state for the sys tables."""
         return LocalView(
             node_id=self._cluster.node_id,
             state=self._cluster.state,
@@ -429,7 +447,7 @@ class ExecutionService:
 
     def _dangling_tables(self) -> list[str]:
         on_disk = self._store.table_uuids_on_disk()
-        state = self._cluster.state  # newer than the list
+        state = self._cluster.state  # read after the directory listing, so it is at least as new
         return [uuid for uuid in on_disk if uuid not in state.tables]
 
     def progress(self, job_id: str) -> JobProgress | None:
@@ -441,12 +459,12 @@ class ExecutionService:
     # --- one statement -----------------------------------------------------------------------------------------------
 
     def note_refused(self, context: StatementContext, error: CrateError) -> None:
-        """A statement that could not be compiled: only for the log, where its type is UNDEFINED."""
+        """Add a statement that failed to compile to the jobs log, with the classification UNDEFINED."""
         started = self._clock.monotonic()
         self._jobs.note(context, classification="UNDEFINED", started=started, error=error.message, rowcount=0)
 
     async def _run_started(self, job: Job, compiled: CompiledStatement, context: StatementContext) -> Result:
-        """A statement that was begun without a task, and needs one after all."""
+        """Run a statement that started on the fast path but needs a task, retrying while its routing is stale."""
 
         async def run(current: CompiledStatement) -> Result:
             if isinstance(current.plan, QueryPlan):
@@ -471,7 +489,9 @@ class ExecutionService:
             return await self._plans.execute(plan, compiled, context)
 
     def _finisher(self, job: Job) -> Callable[[Exception | None, int], None]:
-        """Takes note of the end of a query, unless it is going to be repeated."""
+        """Return a callback that finishes the job when its query ends, unless the query will be retried for stale
+        routing.
+        """
 
         def finish(error: Exception | None, rows: int) -> None:
             if not isinstance(error, StaleRouting):
@@ -480,13 +500,13 @@ class ExecutionService:
         return finish
 
     def _failed(self, job: Job, raised: BaseException) -> BaseException:
-        """What to raise for the statement, whose job is over."""
+        """Stop and finish a failed job, and return the exception that the caller should raise."""
         if isinstance(raised, Exception):
             error = client_error(raised, job_id=job.context.job_id, name_of=self._node_name)
             job.stop(error)
             self._jobs.finish(job, error=error.message, rowcount=0)
             return error
-        # Cancelled from outside: the client hung up, or the process is told to stop.
+        # Cancelled from outside: the client disconnected, or the process is shutting down.
         job.stop(JobKilled(CLIENT_HUNG_UP))
         self._jobs.finish(job, error=job.stopped_error().message, rowcount=0)
         return raised

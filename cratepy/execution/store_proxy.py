@@ -1,8 +1,8 @@
-"""An HTTP proxy on loopback that applies the policy for outgoing connections to one object store.
+"""Runs a loopback HTTP proxy that enforces the policy for outgoing connections on the client of one object store.
 
-The library ``obstore`` resolves names and follows redirects itself, and has no hook for either. Its only setting that
-sees every connection is a proxy (decision 0032). TLS passes through as a tunnel, so the library still checks
-certificates. The proxy gives a process of this machine nothing that it could not reach directly.
+The ``obstore`` library resolves names and follows redirects itself, and has no hook for either. A proxy is its only
+setting that sees every connection (decision 0032). TLS is tunnelled, so the library still verifies certificates. The
+proxy gives local processes no access that they do not already have.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from cratepy.model.repositories import Authority
 
 
 class StoreProxy:
-    """Serves until :meth:`close`, with one thread for each connection.
+    """A proxy for one object store. It serves each connection on its own thread until `close` is called.
 
-    A store's first request goes to its endpoint, which ``named_by`` has named. Every other destination comes from a
-    redirect and is treated as if any user had named it.
+    The first request goes to the store's endpoint, which is checked with the authority ``named_by``. Any other
+    destination comes from a redirect and is checked as if an ordinary user had named it.
     """
 
     def __init__(self, outside: Outside, named_by: Authority) -> None:
@@ -43,7 +43,10 @@ class StoreProxy:
             self._listener.shutdown(socket.SHUT_RDWR)  # This wakes the accepting thread, which closes the socket.
 
     def failure(self) -> str:
-        """Return why the latest connection was not made, or "". The library reports only that a tunnel failed."""
+        """Return why the latest connection failed, or "" if it succeeded.
+
+        The library itself reports only that a tunnel failed.
+        """
         return self._failure
 
     def _accept(self) -> None:
@@ -53,7 +56,7 @@ class StoreProxy:
                 threading.Thread(target=self._serve, args=(client,), name="store-proxy", daemon=True).start()
 
     def _serve(self, client: socket.socket) -> None:
-        # The library sees a connection that has broken off, and retries or reports it.
+        # On an error the library sees a broken connection, and retries or reports it.
         try:
             with client, contextlib.suppress(OSError, ValueError):
                 client.settimeout(limits.REMOTE_TIMEOUT_S)
@@ -78,7 +81,7 @@ class StoreProxy:
             )
         except (CrateError, OSError) as error:
             self._failure = error.message if isinstance(error, CrateError) else f"{parts.hostname}: {error}"
-            # The library retries the second status only.
+            # The library retries after 502 but not after 403.
             status = "403 Forbidden" if isinstance(error, CrateError) and error.http_status < 500 else "502 Bad Gateway"
             client.sendall(f"HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".encode())
             return
@@ -96,10 +99,10 @@ class StoreProxy:
 
 
 def _requests(client: socket.socket, origin: bytes, head: bytes, body: bytes) -> Iterator[bytes]:
-    """Yield the client's plain requests as a server expects them, with a path in place of the whole URL.
+    """Yield the bytes of the client's unencrypted requests, with each absolute URL rewritten to a path for the server.
 
-    Each piece after the first is read when it is asked for. The library gives every body a length, sends a request
-    only after the last reply, and uses a connection for one origin.
+    Everything after the first item is read from the socket on demand. This relies on the library giving every body a
+    length, sending a request only after the previous reply, and using each connection for one origin.
     """
     while True:
         method, _, rest = head.partition(b" ")

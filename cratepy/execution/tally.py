@@ -1,4 +1,4 @@
-"""Counts of the statements that have ended on a node, and who else is told of them."""
+"""Defines the duration histograms of finished statements, and the event that listeners receive when one ends."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from typing import Final, NamedTuple
 
 from cratepy.model.plan import StatementContext
 
-#: Upper bounds of the buckets, in seconds; one more takes the rest.
+#: The upper bounds of the histogram buckets, in seconds. One additional bucket holds longer durations.
 DURATION_BOUNDS: Final = (0.0002, 0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0)
 
 
 class Durations:
-    """A histogram for one thread: every read by key adds to one, so it takes no lock."""
+    """A histogram of statement durations.
+
+    It has no lock and is for one thread only, because every read by key updates it.
+    """
 
     __slots__ = ("counts", "failed", "rows", "total_s")
 
@@ -30,7 +33,7 @@ class Durations:
 
 
 class Ended(NamedTuple):
-    """A statement by its kind, or one of its phases by its name."""
+    """An event for a finished statement or phase. ``name`` is the statement's classification or the phase's name."""
 
     context: StatementContext
     name: str

@@ -1,4 +1,4 @@
-"""A rate in bytes a second for what many tasks send together."""
+"""Limits the combined rate, in bytes per second, at which several tasks send data."""
 
 from __future__ import annotations
 
@@ -6,15 +6,18 @@ import trio
 
 
 class Throttle:
-    """``burst_s``: what may go through at once, in seconds of the rate."""
+    """A rate limiter shared by several tasks. It allows bursts of up to ``burst_s`` seconds' worth of bytes."""
 
     def __init__(self, *, burst_s: float) -> None:
         self._burst_s = burst_s
-        #: When everything sent so far would be through.
+        #: The time at which all bytes so far would have been sent at the allowed rate.
         self._free_at = 0.0
 
     async def pace(self, size: int, *, rate: int) -> None:
-        """Before so many bytes are sent. A rate that is not positive is none."""
+        """Wait until ``size`` more bytes may be sent at ``rate`` bytes per second.
+
+        A rate of zero or less means no limit.
+        """
         if rate <= 0:
             return
         now = trio.current_time()

@@ -1,4 +1,7 @@
-"""Opens connections to web servers at the addresses that :mod:`cratepy.execution.outside` allows. Everything blocks."""
+"""Opens connections to web servers at the addresses that :mod:`cratepy.execution.outside` allows.
+
+All functions block.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +25,13 @@ from cratepy.model.repositories import Authority
 def send_get(
     url: str, headers: dict[str, str], *, outside: Outside, named_by: Authority, timeout_s: float
 ) -> http.client.HTTPResponse:
-    """Send one GET request and follow no redirect. The caller closes the response.
+    """Send one GET request without following redirects, and return the response, which the caller must close.
 
     Raises CrateError, OSError, ValueError and HTTPException.
     """
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise BadRequest(f"{masked(url)} is no http or https address")
+        raise BadRequest(f"{masked(url)} is not an http or https address")
     if parts.username:
         headers = {**headers, "Authorization": _basic_login(parts)}
     is_secure = parts.scheme == "https"
@@ -38,7 +41,7 @@ def send_get(
     connection.sock = (
         ssl.create_default_context().wrap_socket(plain, server_hostname=parts.hostname) if is_secure else plain
     )
-    # The response keeps the socket open for as long as it is.
+    # The response keeps the socket open until the response itself is closed.
     with connection.sock:
         target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe=string.punctuation)
         fixed = {"Host": parts.netloc.rpartition("@")[2], "Connection": "close", "User-Agent": "cratepy"}
@@ -57,7 +60,8 @@ def connect(
     try:
         addresses = outside.resolve(host, protocol="http", named_by=named_by)
     except RemoteFailed:
-        # In a closed network only the proxy knows public names. It may know private ones too, which users do not get.
+        # In a closed network only the proxy can resolve public names. It may also resolve private ones, so ordinary
+        # users are refused.
         if proxy is None or named_by == "user":
             raise
         return _tunnel(proxy, host, port, timeout_s=timeout_s)
@@ -75,13 +79,14 @@ def receive_head(connection: socket.socket) -> tuple[bytes, bytes]:
     while b"\r\n\r\n" not in received:
         more = connection.recv(limits.PROXY_HEAD_BYTES_MAX)
         if not more or len(received) > limits.PROXY_HEAD_BYTES_MAX:
-            raise ConnectionError("the head of an HTTP message does not end")
+            raise ConnectionError("the HTTP headers are incomplete or too long")
         received += more
     head, _, rest = received.partition(b"\r\n\r\n")
     return head, rest
 
 
 def _tunnel(proxy: str, host: str, port: int, *, timeout_s: float) -> socket.socket:
+    """Open a tunnel to the host through an HTTP proxy with CONNECT. Raises OSError if the proxy refuses."""
     parts = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
     target = f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
     login = f"Proxy-Authorization: {_basic_login(parts)}\r\n" if parts.username else ""

@@ -1,7 +1,7 @@
-"""Nodes in one process for tests of jobs: real transports on loopback; cluster, store and engine are fakes.
+"""Runs nodes in one process for tests of jobs, with real transports on loopback and a fake cluster, store and engine.
 
-The fake engine passes its inputs on, column by position, hash-partitioned by value; what it does besides (wait, burn, fail) a
-test tells it per node.
+The fake engine passes its inputs through, matching columns by position and hash-partitioning by value. A test can make
+a node's engine wait, spin or fail.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ TABLE_UUID = "table-1"
 
 
 class FakeShard:
-    """A shard of one bigint column ``c1``."""
+    """A shard with one bigint column, ``c1``."""
 
     is_leading = True
     replication = SimpleNamespace(was_complete=True)
@@ -98,7 +98,7 @@ class FakeStore:
         self.column_indexes = ColumnCache()
 
     def on_commit(self, _announce: Callable[..., None]) -> None:
-        """Nothing here is ever committed."""
+        """Do nothing, since this store never commits."""
 
     def add(self, shard: FakeShard) -> None:
         self.opened[shard.table_uuid, shard.shard] = shard
@@ -111,7 +111,7 @@ class FakeStore:
 
 
 class FakeCluster:
-    """A cluster service whose state a test sets."""
+    """A cluster service whose state is set by the test."""
 
     def __init__(self, node_id: str, transport: Transport | None = None) -> None:
         self.node_id = node_id
@@ -179,7 +179,7 @@ async def _pass() -> None:
 
 @dataclass
 class FakeEngine:
-    """Passes inputs on. ``gate`` runs before every batch it gives, and before it answers a short fragment."""
+    """An engine that passes its inputs through. ``gate`` runs before every batch and before each single-call result."""
 
     gate: Callable[[], Awaitable[None]] = _pass
     opened: list[Relation] = field(default_factory=list)
@@ -227,7 +227,7 @@ class FakeEngine:
 
 
 class FakeSystemTables:
-    """sys.jobs with one column, the ids of the statements running on the node."""
+    """A sys.jobs with one column: the session ids of the statements running on the node."""
 
     def batch(
         self, table: RelationName, columns: Sequence[ScanColumn], context: StatementContext, local: LocalView
@@ -247,7 +247,7 @@ class Node:
     runs: RunTable
     queries: QueryRunner
     scope: trio.CancelScope
-    #: The tasks of queries, which end before the transport does when a node is stopped.
+    #: The scope of query tasks, which end before the transport does when a node is stopped.
     work: trio.CancelScope
     ends: list[tuple[Exception | None, int]] = field(default_factory=list)
 
@@ -314,7 +314,7 @@ def table_definition(uuid: str = TABLE_UUID, *, shards: int = 3, version: int = 
 
 @asynccontextmanager
 async def nodes(count: int, tmp_path: Path, *, exchange_memory_bytes: int = 1_000_000) -> AsyncIterator[list[Node]]:
-    """Nodes n1, n2, … that are connected to each other; shard i-1 of the table is on node i."""
+    """Start the connected nodes n1, n2, … for the duration of the block. Node i has shard i-1 of the table."""
     made: list[Node] = []
     async with trio.open_nursery() as nursery:
         made.extend([await _start_node(f"n{i}", nursery, tmp_path, exchange_memory_bytes) for i in range(1, count + 1)])
@@ -382,14 +382,14 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
 
 
 async def wait_until(condition: Callable[[], bool]) -> None:
-    """Return when the condition is true; fail after two seconds."""
+    """Wait until the condition is true, and fail after two seconds."""
     with trio.fail_after(2):
         while not condition():  # noqa: ASYNC110 - what is waited for has no event
             await trio.sleep(0.001)
 
 
 async def drain(result: Result) -> list[Any]:
-    """All values of the first column."""
+    """Read a result to its end and return the values of its first column."""
     values: list[Any] = []
     while (batch := await result.receive()) is not None:
         assert batch.num_rows > 0
@@ -409,7 +409,7 @@ def scan() -> Scan:
 def scan_phase(
     node_ids: Sequence[str], output: Output | None, *, id: int = 0, relation: Relation | None = None
 ) -> Phase:
-    """Each node n<i> reads shard i-1."""
+    """Return a scan phase in which each node n<i> reads shard i-1."""
     return Phase(
         id=id,
         nodes=tuple(node_ids),
@@ -420,7 +420,7 @@ def scan_phase(
 
 
 def gathered(node_ids: Sequence[str], handler: str, *, last: Relation | None = None) -> QueryPlan:
-    """All rows of the table, gathered on the handler."""
+    """Return a plan that gathers all rows of the table on the handler."""
     relation = ExchangeInput(0, (COLUMN,)) if last is None else last
     return QueryPlan(
         phases=(scan_phase(node_ids, Gather(1)), Phase(id=1, nodes=(handler,), relation=relation, output=None)),
@@ -429,7 +429,7 @@ def gathered(node_ids: Sequence[str], handler: str, *, last: Relation | None = N
 
 
 def local(node_id: str, *, relation: Relation | None = None, subplans: tuple[SubPlan, ...] = ()) -> QueryPlan:
-    """One phase on the handler."""
+    """Return a plan with a single phase on the handler."""
     phase = scan_phase([node_id], None, relation=relation)
     return QueryPlan(phases=(phase,), columns=output_columns(phase.relation), subplans=subplans)
 
@@ -476,7 +476,7 @@ def compiled_statement(
 
 @asynccontextmanager
 async def servers(count: int, path: Path, *, engine: Callable[[Path], Any]) -> AsyncIterator[list[Server]]:
-    """Nodes that have formed a cluster; sorted by id."""
+    """Start nodes, wait until they form a cluster, and yield them sorted by id."""
     ports = free_ports(count)
     options = [
         ClusterOptions(

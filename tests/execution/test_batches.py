@@ -1,4 +1,4 @@
-"""Batches that share buffers: weighed by what they show, sent without what they hide."""
+"""Tests that batches with shared buffers are measured and sent by the bytes that their rows refer to."""
 
 from __future__ import annotations
 
@@ -31,20 +31,20 @@ def ipc_bytes(batch: pa.RecordBatch) -> int:
     return int(sink.getvalue().size)
 
 
-def test_pieces_hold_all_rows_in_order_and_no_more_than_allowed() -> None:
+def test_slices_keep_all_rows_in_order_and_respect_the_row_limit() -> None:
     batch = texts(20_000)
     pieces = list(slices(batch))
     assert max(piece.num_rows for piece in pieces) <= limits.STREAM_BATCH_ROWS
     assert pa.Table.from_batches(pieces).column("c3").to_pylist() == list(range(20_000))
 
 
-def test_wide_rows_make_short_pieces() -> None:
+def test_wide_rows_give_shorter_slices() -> None:
     batch = pa.record_batch([pa.array(["y" * limits.MIB] * 32, pa.string_view())], names=["c1"])
     assert max(piece.num_rows for piece in slices(batch)) <= limits.STREAM_BATCH_BYTES // limits.MIB
 
 
-def test_a_compacted_slice_shows_the_same_rows_and_sends_only_them() -> None:
-    """Seeded slices against the naive twin, a copy through Python."""
+def test_a_compacted_slice_has_the_same_rows_and_serializes_only_their_bytes() -> None:
+    """Compare seeded random slices with a naive copy through Python."""
     chance = random.Random(1)
     batch = texts(5_000)
     for _ in range(20):
@@ -57,13 +57,13 @@ def test_a_compacted_slice_shows_the_same_rows_and_sends_only_them() -> None:
         assert ipc_bytes(small) <= 1.2 * ipc_bytes(naive) + 512
 
 
-def test_a_slice_weighs_what_it_shows() -> None:
+def test_the_size_of_a_slice_counts_only_its_own_rows() -> None:
     batch = texts(10_000)
     assert batch_bytes(batch.slice(0, 100)) < batch_bytes(batch) / 50
 
 
 @pytest.mark.parametrize("batch", [texts(0), texts(1), texts(8).slice(8)])
-def test_empty_batches_and_single_rows_are_no_exception(batch: pa.RecordBatch) -> None:
+def test_empty_and_single_row_batches_are_handled(batch: pa.RecordBatch) -> None:
     assert compact(batch).to_pylist() == batch.to_pylist()
     assert sum(piece.num_rows for piece in slices(batch)) == batch.num_rows
     assert batch_bytes(batch) >= 0

@@ -1,4 +1,4 @@
-"""Who waits for a write is told that it stays, or that nobody here can say."""
+"""Tests that a waiting writer learns either that its write is durable or that the outcome is unknown."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ def _written(store: ShardStore) -> tuple[Shard, int]:
     return copy, copy.write(insert({"a": (1, "x")})).position
 
 
-def test_what_the_disk_has_is_told(tmp_path: Path) -> None:
+def test_the_wait_returns_once_the_write_is_on_disk(tmp_path: Path) -> None:
     store = ShardStore(tmp_path, clock=FakeClock())
     trio.run(Durability(store).wait, [_written(store)])
     store.close()
 
 
 @pytest.mark.parametrize("is_synced", [True, False])
-def test_a_copy_that_leads_no_more_acknowledges_nothing(tmp_path: Path, is_synced: bool) -> None:
-    """Its log may be cut off: that of another copy counts, whenever somebody begins to wait."""
+def test_a_demoted_primary_acknowledges_nothing(tmp_path: Path, is_synced: bool) -> None:
+    """Its translog may be truncated to match the new primary's, no matter when the wait begins."""
     store = ShardStore(tmp_path, clock=FakeClock())
     durability = Durability(store)
     copy, position = _written(store)
@@ -73,7 +73,7 @@ def test_the_event_loop_is_woken_once_for_all_shards_of_a_write(tmp_path: Path) 
     store.close()
 
 
-def test_one_shard_of_several_that_fails_is_told(tmp_path: Path) -> None:
+def test_the_failure_of_one_of_several_shards_is_reported(tmp_path: Path) -> None:
     store = ShardStore(tmp_path, clock=FakeClock())
     copies = [store.open_shard(table(), shard, "a", primary_term=1, create=True) for shard in range(2)]
     written = [(copy, copy.write(insert({"a": (1, "x")})).position) for copy in copies]

@@ -1,4 +1,4 @@
-"""The registry of running statements: bounds, who may stop whom, what is told afterwards."""
+"""Tests the job registry: its limit, who may stop which job, and what is logged afterwards."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_running_statement_is_listed_and_then_logged() -> None:
     run(test)
 
 
-def test_one_statement_too_many_is_refused() -> None:
+def test_a_statement_beyond_the_job_limit_is_refused() -> None:
     async def test(jobs: JobRegistry) -> None:
         start(jobs)
         with pytest.raises(TooManyRequests, match="limit 1"):
@@ -58,7 +58,7 @@ def test_the_first_reason_to_stop_wins() -> None:
     run(test)
 
 
-def test_work_begun_after_the_stop_is_cancelled_at_once() -> None:
+def test_work_started_after_the_stop_is_cancelled_immediately() -> None:
     async def test(jobs: JobRegistry) -> None:
         job = start(jobs)
         job.stop(JobKilled("gone"))
@@ -91,7 +91,7 @@ def test_cancelling_the_caller_is_not_the_jobs_error() -> None:
     run(test)
 
 
-def test_kill_all_spares_itself_and_what_others_own() -> None:
+def test_kill_all_spares_itself_and_the_jobs_of_other_users() -> None:
     async def test(jobs: JobRegistry) -> None:
         mine, other, itself = start(jobs, user="joe"), start(jobs, user="ann"), start(jobs, user="joe")
         assert jobs.kill(None, user="joe", except_job_id=itself.entry.id) == 1
@@ -103,7 +103,7 @@ def test_kill_all_spares_itself_and_what_others_own() -> None:
     run(test)
 
 
-def test_cancel_names_the_reason_and_says_if_there_was_a_job() -> None:
+def test_cancel_records_the_reason_and_returns_whether_the_job_existed() -> None:
     async def test(jobs: JobRegistry) -> None:
         job = start(jobs)
         assert jobs.cancel(job.entry.id, JobKilled("user request"))
@@ -113,7 +113,7 @@ def test_cancel_names_the_reason_and_says_if_there_was_a_job() -> None:
     run(test)
 
 
-def test_an_operation_is_listed_with_what_it_uses_and_logged_with_its_error() -> None:
+def test_an_operation_is_listed_with_its_peak_memory_and_logged_with_its_error() -> None:
     async def test(jobs: JobRegistry) -> None:
         def work() -> None:
             with jobs.operation("job-1", "collect") as operation:
@@ -130,7 +130,7 @@ def test_an_operation_is_listed_with_what_it_uses_and_logged_with_its_error() ->
     run(test)
 
 
-def test_the_log_of_operations_has_no_words_of_the_interpreter() -> None:
+def test_the_operations_log_hides_python_exception_messages() -> None:
     async def test(jobs: JobRegistry) -> None:
         for raised in (KeyError("secret"), ExceptionGroup("", [KeyError("a"), JobKilled("stop")]), trio.EndOfChannel()):
             with pytest.raises(type(raised)), jobs.operation("job-1", "collect"):
@@ -150,7 +150,7 @@ def test_the_log_of_operations_has_no_words_of_the_interpreter() -> None:
     run(test)
 
 
-def test_a_row_that_the_disk_will_never_have_tells_why() -> None:
+def test_a_pending_job_reports_and_logs_its_error() -> None:
     async def test(jobs: JobRegistry) -> None:
         told: list[int | CrateError] = []
         error = OutcomeUnknown("gone")
@@ -161,7 +161,7 @@ def test_a_row_that_the_disk_will_never_have_tells_why() -> None:
     run(test)
 
 
-def test_a_row_that_waits_for_the_disk_tells_its_outcome_once() -> None:
+def test_a_pending_job_reports_its_outcome_only_once() -> None:
     async def test(jobs: JobRegistry) -> None:
         told: list[int | CrateError] = []
         job = start(jobs)
@@ -174,7 +174,7 @@ def test_a_row_that_waits_for_the_disk_tells_its_outcome_once() -> None:
     run(test)
 
 
-def test_a_row_that_waits_for_the_disk_is_killed_at_once() -> None:
+def test_a_pending_job_is_killed_immediately() -> None:
     async def test(jobs: JobRegistry) -> None:
         told: list[int | CrateError] = []
         waiting = PendingJob(start(jobs), jobs, on_answer=told.append)

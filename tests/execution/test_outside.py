@@ -101,7 +101,7 @@ READERS: dict[str, Callable[[str, Outside], Any]] = {
         ("169.254.0.7", ""),
     ],
 )
-def test_who_names_an_address_decides_whether_it_may_be_reached(address: str, reached_by: str) -> None:
+def test_the_reachable_addresses_depend_on_who_names_the_host(address: str, reached_by: str) -> None:
     allowed = []
     for named_by in ("user", "administrator", "superuser"):
         with contextlib.suppress(MissingPrivilege):
@@ -110,7 +110,7 @@ def test_who_names_an_address_decides_whether_it_may_be_reached(address: str, re
     assert allowed == reached_by.split()
 
 
-def test_each_setting_opens_only_its_own_protocol() -> None:
+def test_each_setting_allows_only_its_own_protocol() -> None:
     assert Outside(allows_local_databases=True).resolve_database("127.0.0.1", "ann") == ["127.0.0.1"]
     with pytest.raises(MissingPrivilege, match="allow_local"):
         FIRST_ONLY.resolve_database("127.0.0.1", "ann")
@@ -119,7 +119,7 @@ def test_each_setting_opens_only_its_own_protocol() -> None:
 
 
 @pytest.mark.parametrize("reader", READERS)
-def test_a_user_reaches_only_allowed_networks_also_after_a_redirect(reader: str) -> None:
+def test_a_user_reaches_only_allowed_networks_even_after_a_redirect(reader: str) -> None:
     with _server("127.0.0.2") as (hidden, seen), _server(redirect=hidden) as (url, asked):
         for target in (hidden, url):
             with pytest.raises(CrateError, match="allowed_networks"):
@@ -131,7 +131,7 @@ def test_a_user_reaches_only_allowed_networks_also_after_a_redirect(reader: str)
         assert "/moved" in seen[0]
 
 
-def test_the_superuser_names_an_endpoint_but_not_its_redirects() -> None:
+def test_the_authority_of_the_superuser_covers_an_endpoint_but_not_its_redirects() -> None:
     with _server() as (hidden, seen), _server(redirect=hidden) as (url, asked):
         with pytest.raises(CrateError, match="allowed_networks"):
             _read_repository("s3", url, Outside(), "superuser")
@@ -160,7 +160,7 @@ def test_the_proxy_of_a_repository_is_checked_too() -> None:
 
 
 @pytest.mark.parametrize("reader", READERS)
-def test_nothing_is_taken_from_the_environment(reader: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_credentials_are_taken_from_the_environment(reader: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with _server() as (url, seen), _server() as (own_service, asked):
         for name in ("AWS_SESSION_TOKEN", "AWS_TOKEN", "AZURE_STORAGE_TOKEN", "AZURE_STORAGE_SAS_KEY"):
             monkeypatch.setenv(name, "token=of-the-node")
@@ -175,7 +175,9 @@ def test_nothing_is_taken_from_the_environment(reader: str, monkeypatch: pytest.
         assert os.environ["AWS_SESSION_TOKEN"] == "token=of-the-node"
 
 
-def test_the_operators_proxy_gets_unknown_hosts_of_administrators_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_administrators_may_send_unresolvable_hosts_to_the_configured_proxy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def look_up(host: str, *arguments: Any, real: Any = socket.getaddrinfo, **options: Any) -> Any:
         if host != "127.0.0.1":
             raise socket.gaierror("unknown")

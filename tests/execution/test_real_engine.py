@@ -1,4 +1,6 @@
-"""Hand-made plans through the real engine: two- and three-step aggregation over nodes, and engine work that is stopped."""
+"""Runs hand-built plans on the real engine: two- and three-step aggregation across nodes, and cancellation of engine
+work.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +51,7 @@ from tests.execution.fakes import TABLE, TABLE_UUID, Server, scan, servers, tabl
 ROWS = 20_000
 A = Column(1, "a", BIGINT)
 OTHER = Scan(table_uuid=TABLE_UUID, table=TABLE, columns=(ScanColumn(11, "a", BIGINT, "c1"),))
-#: Pairs of all rows with all rows: hours of work.
+#: Joins of every row with every row, which would take hours.
 ENDLESS_JOINS = {
     "cross": Join("cross", scan(), OTHER, None),
     "nested loop": Join("inner", scan(), OTHER, Call("op_<", (A, Column(11, "a", BIGINT)), BOOLEAN)),
@@ -75,7 +77,7 @@ def run(test: Callable[[list[Server]], Awaitable[None]], tmp_path: Path, *, coun
 
 
 def reading(server: Server, relation: Relation, output: Output | None) -> Phase:
-    """Phase 0: every node reads its shards."""
+    """Return phase 0, in which every node reads its shards."""
     sources: dict[str, list[int]] = {}
     for routing in server.cluster.state.tables[TABLE_UUID].routing:
         assert routing.primary is not None
@@ -99,7 +101,7 @@ def count_item(id: int) -> Item:
 
 
 def partial() -> Aggregation:
-    """count(*) by a % 7, each node for itself: columns #2 and #3."""
+    """Return the per-node partial count(*) grouped by a % 7, as columns #2 and #3."""
     modulo = Call("op_%", (A, Literal(7, BIGINT)), BIGINT)
     return Aggregation(Project(scan(), (Item(2, "g", modulo),)), (key_item(),), (count_item(3),))
 
@@ -109,7 +111,7 @@ def key_item() -> Item:
 
 
 def merged(below: Relation) -> Aggregation:
-    """The partial counts added up: columns #2 and #4."""
+    """Return the final aggregation that sums the partial counts, as columns #2 and #4."""
     total = Aggregate("sum", (Column(3, "n", BIGINT),), BIGINT)
     return Aggregation(below, (key_item(),), (Item(4, "n", total),))
 
@@ -143,7 +145,7 @@ def test_groups_are_counted_in_two_steps(tmp_path: Path) -> None:
     run(test, tmp_path, count=2)
 
 
-def test_groups_are_counted_in_three_steps_by_the_node_of_their_hash(tmp_path: Path) -> None:
+def test_groups_are_counted_in_three_steps_with_hash_partitioning(tmp_path: Path) -> None:
     async def test(made: list[Server]) -> None:
         inner = partial()
         middle = merged(ExchangeInput(0, output_columns(inner)))
@@ -168,7 +170,7 @@ def test_a_single_node_answers_in_one_phase(tmp_path: Path) -> None:
     run(test, tmp_path, count=1)
 
 
-def test_a_column_added_after_the_rows_is_null_in_them(tmp_path: Path) -> None:
+def test_a_column_added_later_is_null_in_existing_rows(tmp_path: Path) -> None:
     async def test(made: list[Server]) -> None:
         added = AddColumns(table_uuid=TABLE_UUID, columns=(ColumnDefinition(oid=0, name="later", type=BIGINT),))
         await made[0].execute(CommandPlan(command=added))
@@ -198,7 +200,7 @@ def endless(join: str) -> Relation:
 
 
 async def is_quiet(made: list[Server]) -> None:
-    """No phase is left anywhere, and the engines' threads burn nothing (less than half of one processor)."""
+    """Assert that no phase is left on any node and that the process uses less than half of one processor."""
     await wait_until(lambda: not any(server.execution.local_view().operations() for server in made))
     await trio.sleep(0.1)
     before = time.process_time()
@@ -243,5 +245,5 @@ def test_a_client_that_closes_a_result_half_way_frees_all_nodes(tmp_path: Path) 
     run(test, tmp_path, count=2, rows=50_000)
 
 
-def test_columns_of_a_plan_are_what_it_gives() -> None:
+def test_output_columns_describe_the_result_of_a_plan() -> None:
     assert output_columns(merged(partial()))[1] == OutputColumn(4, "n", BIGINT)

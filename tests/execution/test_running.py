@@ -1,4 +1,4 @@
-"""What may run in one go on a thread: bounded rows."""
+"""Tests the choice between Python, a single engine call and an engine stream, and work on compute threads."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ SLEEP = Call("pg_sleep", (Literal(100, BIGINT),), BOOLEAN)
         (Values(rows=((),), columns=()), [], 1),
     ],
 )
-def test_operators_bound_their_rows(relation: Relation, inputs: list[int], rows: float) -> None:
+def test_each_operator_has_an_upper_bound_on_its_rows(relation: Relation, inputs: list[int], rows: float) -> None:
     assert rows_touched(relation, iter(inputs)) == rows
 
 
-def test_many_rows_or_a_big_join_are_not_short() -> None:
+def test_many_rows_or_a_large_join_do_not_fit_a_single_engine_call() -> None:
     assert is_short(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX], statement("n1"))
     assert not is_short(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX + 1], statement("n1"))
     assert not is_short(Join("inner", scan(), scan(), None), [1_000, 1_000], statement("n1"))
@@ -53,7 +53,7 @@ def test_a_row_of_constants_needs_no_engine() -> None:
     assert constant_row(one, context) is None
 
 
-def test_constants_are_what_a_column_of_their_type_gives_back() -> None:
+def test_constants_have_the_values_that_a_column_of_their_type_would_return() -> None:
     one = Values(rows=((),), columns=())
     given: list[tuple[object, DataType]] = [
         (0.1, REAL), (7, DOUBLE), (None, BIGINT), (True, BOOLEAN), ([1, None], array_of(INTEGER)), (2**31 - 1, INTEGER),
@@ -65,7 +65,7 @@ def test_constants_are_what_a_column_of_their_type_gives_back() -> None:
     assert [type(value) for value in row[:2]] == [float, float]
 
 
-def test_work_on_many_items_lets_others_compute_between_two_and_ends_when_cancelled():
+def test_compute_each_yields_its_thread_between_items_and_stops_when_cancelled():
     trio.run(work_on_many_items)
 
 

@@ -1,4 +1,4 @@
-"""Statements from front door to storage: real cluster services and stores, three nodes in one process."""
+"""Tests statements from the execution service down to storage, with real cluster services and stores in one process."""
 
 from __future__ import annotations
 
@@ -66,14 +66,14 @@ def insert(values: list[int]) -> InsertPlan:
 
 
 def count_rows(server: Server) -> QueryPlan:
-    """What the planner makes of SELECT count(*) FROM t."""
+    """Return the plan of SELECT count(*) FROM t."""
     counted = RowCount(table_uuid=TABLE_UUID, table=TABLE, columns=(COLUMN,))
     phase = Phase(id=0, nodes=(server.id,), relation=counted, output=None)
     return QueryPlan(phases=(phase,), columns=(COLUMN,), tables=(TABLE_UUID,))
 
 
 def select_all(server: Server) -> QueryPlan:
-    """What the planner makes of SELECT a FROM t."""
+    """Return the plan of SELECT a FROM t."""
     routing = server.cluster.state.tables[TABLE_UUID].routing
     sources: dict[str, list[int]] = {}
     for shard in routing:
@@ -136,7 +136,7 @@ def test_row_counts_of_ddl_say_whether_something_changed(tmp_path: Path) -> None
     run(test, tmp_path, count=1)
 
 
-def test_a_dropped_tables_files_are_gone_on_all_nodes(tmp_path: Path) -> None:
+def test_the_files_of_a_dropped_table_are_deleted_on_all_nodes(tmp_path: Path) -> None:
     async def test(made: list[Server]) -> None:
         await made[0].execute(CREATE)
         assert sum(len(server.store.shards()) for server in made) == 4
@@ -183,7 +183,7 @@ def test_kill_from_another_node_finds_the_statement_by_its_id(tmp_path: Path) ->
     run(test, tmp_path)
 
 
-def test_kill_of_something_that_is_no_job_id_is_refused(tmp_path: Path) -> None:
+def test_kill_with_an_invalid_job_id_is_refused(tmp_path: Path) -> None:
     async def test(made: list[Server]) -> None:
         with pytest.raises(SQLParseError, match="Can not parse job ID: 'nosuch'"):
             await made[0].execute(KillPlan(job_id=Literal("nosuch", TEXT)))
@@ -209,7 +209,7 @@ def test_cancel_stops_a_statement_by_its_id(tmp_path: Path) -> None:
     run(test, tmp_path, count=1)
 
 
-def test_stale_routing_is_compiled_again_and_repeated(tmp_path: Path) -> None:
+def test_a_statement_with_stale_routing_is_recompiled_and_retried(tmp_path: Path) -> None:
     async def test(made: list[Server]) -> None:
         await made[0].execute(CREATE)
         await made[0].execute(insert([5, 6]))
@@ -257,7 +257,7 @@ def test_stale_routing_without_a_newer_state_names_the_shard(tmp_path: Path, mon
 
 
 def read_by_key(server: Server, key: int) -> CompiledStatement:
-    """What the planner makes of SELECT a FROM t WHERE a = key."""
+    """Return the compiled statement for SELECT a FROM t WHERE a = key."""
     leaf = KeyRead(
         table_uuid=TABLE_UUID, table=TABLE, columns=(ScanColumn(1, "a", BIGINT, "c1"),), keys=((Literal(key, BIGINT),),)
     )
@@ -268,7 +268,7 @@ def read_by_key(server: Server, key: int) -> CompiledStatement:
 
 
 async def started_reads(server: Server, keys: range) -> tuple[dict[int, Any], int]:
-    """The answers by key, and how many came from other nodes."""
+    """Read the keys on the fast path. Return the answers by key, and how many came from other nodes."""
     answers: dict[int, Any] = {}
     pending = 0
     for key in keys:
@@ -297,7 +297,7 @@ def test_rows_by_key_are_read_from_other_nodes_without_a_task(tmp_path: Path, mo
         assert 0 < pending < 30
         for shard in range(4):
             second.store.close_shard(TABLE_UUID, shard)
-        # Its answer is that the shards are not there: a task asks again, and tells why there are no rows.
+        # The node replies that it lacks the shards, so a task retries and reports the error.
         answers, _ = await started_reads(first, range(30))
         assert {type(answer) for answer in answers.values()} == {list, ShardUnavailable}
         assert first.execution.local_view().jobs() == ()
@@ -320,7 +320,7 @@ def test_explain_analyze_runs_the_plan(tmp_path: Path) -> None:
     run(test, tmp_path, count=1)
 
 
-def test_statements_without_effect_and_plans_of_the_session(tmp_path: Path) -> None:
+def test_a_no_op_gives_a_notice_and_a_session_plan_is_an_internal_error(tmp_path: Path) -> None:
     async def test(made: list[Server]) -> None:
         result = await made[0].execute(NoOperationPlan(notice="LISTEN has no effect"))
         assert result.notices == ("LISTEN has no effect",)
@@ -347,5 +347,5 @@ def test_rows_survive_a_restart_of_the_node(tmp_path: Path) -> None:
     run(read, tmp_path, count=1)
 
 
-def test_the_service_is_built_from_its_parts() -> None:
+def test_the_service_accepts_an_optional_recompile_callback() -> None:
     assert ExecutionService.__init__.__annotations__["recompile"] == "Recompile | None"

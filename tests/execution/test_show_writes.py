@@ -1,4 +1,4 @@
-"""A refresh that only serves a session's own search keeps nobody from reading."""
+"""Tests that a failed refresh before a session's own query does not prevent the query."""
 
 import logging
 from types import SimpleNamespace

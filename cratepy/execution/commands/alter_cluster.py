@@ -1,8 +1,9 @@
-"""ALTER CLUSTER: an operator's word to the cluster itself.
+"""Executes ALTER CLUSTER. Each statement returns once the requested action has completed.
 
-In: a :class:`ClusterPlan`. Out: Results, once what was asked for is done. A decommissioned node is first retired (it votes
-no more, and hands over if it is master); its shards move away, all of them or only those that others lack, as
-``cluster.graceful_stop.min_availability`` says; then it is stopped. Source: CrateDB's ALTER CLUSTER; STEP DOWN is ours.
+Decommissioning has three steps. The node is retired: it loses its vote and, if it is the master, hands over. Its shards
+then move away, either all of them or only those without another copy, according to
+``cluster.graceful_stop.min_availability``. Finally the node is stopped. The semantics follow CrateDB's ALTER CLUSTER;
+STEP DOWN is an extension.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ GC_ACTION = "node/gc"
 
 
 class StopNode(msgspec.Struct, frozen=True):
-    """Stop yourself; you were decommissioned."""
+    """A request to a decommissioned node to shut down."""
 
 
 class RemoveDangling(msgspec.Struct, frozen=True):
-    """Delete what is left of dropped tables."""
+    """A request to delete the leftover files of dropped tables."""
 
 
 class Removed(msgspec.Struct, frozen=True):
@@ -46,7 +47,11 @@ class Removed(msgspec.Struct, frozen=True):
 
 
 class Steering:
-    """See the module. ``value_of`` evaluates an expression without columns; ``remove_dangling`` cleans this node's disk."""
+    """Executes ALTER CLUSTER statements.
+
+    ``value_of`` evaluates a constant expression, and ``remove_dangling`` deletes the files of dropped tables on this
+    node.
+    """
 
     def __init__(
         self,
@@ -58,7 +63,7 @@ class Steering:
         self._cluster = cluster
         self._value_of = value_of
         self._remove_dangling_here = remove_dangling
-        #: Called when this node was decommissioned; the server ends the process.
+        #: Called when this node has been decommissioned. The server sets it to a function that ends the process.
         self.stop_node: Callable[[], None] = _cannot_stop
 
     def register(self) -> None:
@@ -66,7 +71,7 @@ class Steering:
         self._cluster.transport.register(GC_ACTION, RemoveDangling, self._on_remove_dangling)
 
     async def run(self, plan: ClusterPlan, context: StatementContext) -> Result:
-        """Do it. Raises CrateError."""
+        """Execute an ALTER CLUSTER plan and wait for it to complete. Raises CrateError."""
         node = None if plan.node is None else find_node(self._cluster.state, str(self._value_of(plan.node, context)))
         match plan.action:
             case "decommission":
@@ -82,9 +87,9 @@ class Steering:
         return Result(rowcount=1 if plan.action != "retry_failed" else 0)
 
     async def _remove_dangling(self) -> int:
-        """Have every node delete the files of dropped tables; how many directories of tables that were.
+        """Make every node delete the files of dropped tables, and return the number of table directories removed.
 
-        Raises NodeUnavailable, or the CrateError of a node, once all others have done it.
+        If a node fails, its CrateError or NodeUnavailable is raised after all other nodes have been asked.
         """
         removed = 0
         failure: CrateError | None = None
@@ -100,7 +105,9 @@ class Steering:
             except CrateError as error:
                 failure = error
             except (PeerUnavailable, RequestTimeout):
-                failure = NodeUnavailable(f"node [{node.name}] did not answer; what is left on the others is deleted")
+                failure = NodeUnavailable(
+                    f"node [{node.name}] did not answer; dangling files were deleted on the other nodes"
+                )
         if failure is not None:
             raise failure
         return removed
@@ -119,7 +126,7 @@ class Steering:
             try:
                 await self._drain(node, is_forced=is_forced)
             except BaseException:
-                # It stays in the cluster, and is to be used as before.
+                # The node stays in the cluster, so return it to normal service.
                 with trio.move_on_after(limits.DDL_TIMEOUT_S, shield=True):
                     await self._unretire(node)
                 raise
@@ -131,14 +138,16 @@ class Steering:
                 node.id, STOP_ACTION, StopNode(), timeout_s=limits.JOB_MESSAGE_TIMEOUT_S
             )
         except PeerUnavailable:
-            logger.info("node %s was gone before it heard that it is decommissioned", node.name)
+            logger.info(
+                "node %s left the cluster before it received the request to stop after decommissioning", node.name
+            )
         try:
             await self._cluster.wait_for(lambda state: node.id not in state.nodes, timeout_s=limits.NODE_STOP_TIMEOUT_S)
         except RequestTimeout as late:
             raise CrateError(
-                f"node [{node.name}] was told to stop, and is still in the cluster after {limits.NODE_STOP_TIMEOUT_S:g} s"
+                f"node [{node.name}] was asked to stop, and is still in the cluster after {limits.NODE_STOP_TIMEOUT_S:g} s"
             ) from late
-        # Its name and id may come back one day, with a vote.
+        # A node with this name and id may rejoin later, and must then be able to vote.
         await self._unretire(node)
 
     async def _unretire(self, node: NodeInfo) -> None:
@@ -146,7 +155,10 @@ class Steering:
         await self._cluster.submit(RetireNodes(tuple(known for known in retired if known != node.id)))
 
     async def _drain(self, node: NodeInfo, *, is_forced: bool) -> None:
-        """Return when others have what only this node had, as ``cluster.graceful_stop.min_availability`` says. Raises BadRequest."""
+        """Wait until enough shards have moved off a node to satisfy ``cluster.graceful_stop.min_availability``.
+
+        Unless ``is_forced`` is set, raise BadRequest if a shard cannot move or the timeout expires.
+        """
         timeout_ms = self._cluster.state.setting("cluster.graceful_stop.timeout")
         timeout_s = limits.GRACEFUL_STOP_S if timeout_ms is None else float(timeout_ms) / 1000
         with trio.move_on_after(timeout_s):
@@ -160,8 +172,7 @@ class Steering:
                 await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
         if not is_forced:
             raise BadRequest(
-                f"node [{node.name}] still has {len(left.shards)} shards that others lack after {timeout_s:g} s "
-                "(cluster.graceful_stop.timeout), and goes on"
+                f"node [{node.name}] still has {len(left.shards)} shards that others lack after {timeout_s:g} s (cluster.graceful_stop.timeout), and keeps running"
             )
 
     def _on_stop(self, source: str, _: StopNode) -> None:
@@ -170,7 +181,7 @@ class Steering:
 
 
 def _problem(node: NodeInfo, left: Draining) -> str | None:
-    """Why the node cannot be stopped, as far as that is known."""
+    """Return an error message if the node has shards that no other node can take, or None."""
     if not left.stuck:
         return None
     return (

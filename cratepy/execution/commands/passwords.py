@@ -1,7 +1,4 @@
-"""CREATE USER and ALTER USER: the password becomes a verifier before anything leaves this node.
-
-In: a :class:`RolePlan`. Out: a Result, once the master has the new role.
-"""
+"""Executes CREATE USER and ALTER USER. The password is converted to a verifier before anything leaves this node."""
 
 from __future__ import annotations
 
@@ -30,7 +27,11 @@ async def run_role(
     cluster: ClusterService,
     value_of: Callable[[Expression, StatementContext], Any],
 ) -> Result:
-    """Raises what the master refuses, and BadRequest for a password that cannot be one."""
+    """Replace the plan's password with a verifier, and submit the command that creates or alters the role to the
+    master.
+
+    Raises the master's error if it rejects the command, and BadRequest for an invalid password.
+    """
     command = plan.command
     if plan.password is not None:
         password = value_of(plan.password, context)

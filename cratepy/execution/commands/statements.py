@@ -1,8 +1,8 @@
-"""The statements that are neither queries nor writes: DDL, KILL, EXPLAIN.
+"""Executes DDL, KILL and EXPLAIN.
 
-In: their plans. Out: Results. DDL is a command for the master; the row count says whether it changed anything, in CrateDB's
-way: 1 or 0 for CREATE and DROP, -1 for ALTER. After CREATE TABLE this waits until the primaries are started, so that the next
-INSERT need not.
+DDL is submitted to the master as a command. The row count follows CrateDB: 1 or 0 for CREATE and DROP, depending on
+whether anything changed, and -1 for ALTER. CREATE TABLE waits until the primaries have started, so that the next INSERT
+does not have to.
 """
 
 from __future__ import annotations
@@ -128,9 +128,10 @@ _UUID: Final = re.compile(r"[0-9a-fA-F]{8}-(?:[0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}
 
 
 async def run_command(command: Command, cluster: ClusterService) -> Result:
-    """DDL through the master. Raises what the command was refused with, NoMaster, PublicationTimeout.
+    """Submit a DDL command to the master and return its row count and warnings.
 
-    StaleRouting: it was made for a version of the table that is over; it is to be made again.
+    Raises the master's error if it rejects the command, NoMaster or PublicationTimeout. StaleRouting means that the
+    command was built for an outdated version of the table and must be recompiled.
     """
     before = cluster.state
     _check_known_to_all_nodes(command, cluster)
@@ -148,7 +149,10 @@ async def run_command(command: Command, cluster: ClusterService) -> Result:
 
 
 def _check_known_to_all_nodes(command: Command, cluster: ClusterService) -> None:
-    """Refuse to keep conflicts while a node would cast them to the types of their keys."""
+    """Raise UnsupportedFeature if the command sets the table option for keeping type conflicts while older nodes exist.
+
+    An older node would cast the conflicting values to the types of their keys.
+    """
     if isinstance(command, CreateTable):
         is_set = KEEP_CONFLICTS in command.definition.settings
     else:
@@ -158,7 +162,10 @@ def _check_known_to_all_nodes(command: Command, cluster: ClusterService) -> None
 
 
 async def _wait_active(command: SwapTables, cluster: ClusterService) -> None:
-    """Until both tables have the copies that were asked for. Raises ShardUnavailable; then nothing was done."""
+    """Wait until both tables of a swap have the requested number of active shard copies.
+
+    Raises ShardUnavailable on timeout, before anything has been changed.
+    """
 
     def lacking(state: ClusterState) -> str | None:
         for name in (command.source, command.target):
@@ -194,7 +201,10 @@ def _warnings(command: Command, state: ClusterState) -> tuple[str, ...]:
 
 
 def _too_many_replicas(table: TableState, state: ClusterState) -> tuple[str, ...]:
-    """Said when a table asks for more copies than there are nodes: it is written and read all the same, and less safe than it looks."""
+    """Return a warning if the table needs more shard copies than there are data nodes, or an empty tuple.
+
+    Such a table can still be read and written, but has less redundancy than its settings suggest.
+    """
     data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
     wanted = wanted_replicas(table.definition, data_nodes)
     if wanted < data_nodes:
@@ -206,7 +216,10 @@ def _too_many_replicas(table: TableState, state: ClusterState) -> tuple[str, ...
 
 
 def wants_no_rows(command: Command) -> str | None:
-    """The uuid of the table that must be empty: rows that are there would have no value of a new generated column."""
+    """Return the uuid of the table that must be empty for the command to run, or None.
+
+    Adding a generated or identity column needs an empty table, because existing rows would have no value for it.
+    """
     if isinstance(command, AddColumns) and any(column.generated_sql or column.identity for column in command.columns):
         return command.table_uuid
     return None
@@ -220,12 +233,12 @@ async def _wait_started(table_uuid: str, cluster: ClusterService) -> None:
     try:
         await cluster.wait_for(is_settled, timeout_s=limits.SHARDS_STARTED_WAIT_S)
     except RequestTimeout:
-        # The table exists; who writes next waits for its shards again and says what is wrong with them.
+        # The table exists. The next write waits for its shards again and reports what is wrong with them.
         logger.warning("the primaries of table %s are not started yet", table_uuid)
 
 
 def affected(command: Command, before: ClusterState, after: ClusterState) -> int:
-    """CrateDB's row count of the command."""
+    """Return the row count that CrateDB reports for a command, given the cluster states before and after it."""
     match command:
         case CreateTable():
             return int(command.definition.uuid in after.tables)
@@ -297,7 +310,7 @@ def affected(command: Command, before: ClusterState, after: ClusterState) -> int
 
 
 def _changed_entries(before: Role | None, after: Role | None) -> int:
-    """How many privileges and granted roles of a role were added, changed or taken away."""
+    """Return how many of a role's privileges and granted roles were added, changed or removed."""
     if before is None or after is None:
         return 0
     old = {privilege.key: privilege.is_denied for privilege in before.privileges}
@@ -307,7 +320,7 @@ def _changed_entries(before: Role | None, after: Role | None) -> int:
 
 
 class Killer:
-    """KILL, on the node that hears it and on all others."""
+    """Executes KILL on this node and forwards it to all other nodes."""
 
     def __init__(self, *, cluster: ClusterService, jobs: JobRegistry) -> None:
         self._cluster = cluster
@@ -317,7 +330,10 @@ class Killer:
         self._cluster.transport.register(messages.KILL, KillJobs, self._on_kill)
 
     async def kill(self, plan: KillPlan, context: StatementContext) -> Result:
-        """Stop the job, or all; the row count is how many statements were stopped. Raises SQLParseError."""
+        """Stop one job, or all jobs, across the cluster. The row count is the number of statements stopped.
+
+        Raises SQLParseError for a malformed job id.
+        """
         job_id: str | None = None
         if plan.job_id is not None:
             value = constant_values([plan.job_id], context)[0]
@@ -354,7 +370,10 @@ async def explain(
     run: Callable[[QueryPlan], Awaitable[Result]],
     profile: Callable[[QueryPlan], Awaitable[list[str]]],
 ) -> Result:
-    """The lines of EXPLAIN; with ANALYZE the plan is run by ``run`` and its rows and time stand at the end."""
+    """Return the result of EXPLAIN.
+
+    With ANALYZE, execute the plan with ``run`` and append its row count, time and profile.
+    """
     lines: list[tuple[str, ...]] = list(plan.lines)
     if plan.analyze is not None:
         started = clock.monotonic()
@@ -371,7 +390,7 @@ async def explain(
 
 
 def classification(plan: Plan) -> str:
-    """The type of a statement in sys.jobs_log and sys.jobs_metrics; CrateDB's StatementClassifier."""
+    """Return the statement type shown in sys.jobs_log and sys.jobs_metrics, following CrateDB's StatementClassifier."""
     match plan:
         case QueryPlan():
             return "SELECT"

@@ -1,8 +1,8 @@
-"""Rows of a file as columns of a table: what the parsers of all formats make, and what they share.
+"""Defines `ParsedBlock`, the output of the CSV, JSON and Parquet parsers, and the helpers that they share.
 
-In: whole records, see ``csv_rows``, ``json_rows`` and ``parquet_rows``. Out: :class:`ParsedBlock`: target columns (arrays where a
-fast parser succeeded, raw values where not), the rows that are no records or name unknown columns, and line numbers. Parsers run
-on worker threads and know nothing of shards.
+A parsed block has the target columns (Arrow arrays where a fast parser succeeded, raw values otherwise), errors for
+rows that are malformed or name unknown columns, and line numbers. Parsers run on worker threads and know nothing about
+shards.
 """
 
 from __future__ import annotations
@@ -21,34 +21,37 @@ from cratepy.model.schema import SYSTEM_COLUMNS
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
 
-#: Kinds whose texts Arrow parses as CrateDB does; the others are converted value by value.
+#: The type kinds that Arrow parses from strings exactly as CrateDB does. Others are converted value by value.
 PARSED_KINDS: Final = frozenset(
     {"boolean", "byte", "smallint", "integer", "bigint", "double precision", "text"}
     | {"timestamp with time zone", "timestamp without time zone"}
 )
-#: What becomes of names that the table does not know: columns of it if it is dynamic, nothing if the statement lists the columns
-#: to import, else errors.
+#: The treatment of column names that the table does not have: added if the table is dynamic, ignored if the statement
+#: lists the columns to import, and otherwise refused.
 UnknownNames = Literal["added", "ignored", "refused"]
 
 
 @dataclass(slots=True)
 class ParsedBlock:
-    """Rows of a block; ``columns[i]`` belongs to ``targets[i]``; ``line_of`` gives the line of a row."""
+    """The parsed rows of one chunk.
+
+    ``columns[i]`` has the values for ``targets[i]``, and ``line_of`` maps a row to its line.
+    """
 
     count: int
     targets: tuple[str, ...]
     columns: list[list[Any] | pa.Array]
     line_of: Callable[[int], int]
     errors: dict[int, CrateError] = field(default_factory=dict)
-    #: Per target: rows that did not name it (JSON), so that they get its default.
+    #: For each target column, the JSON rows that omit it and therefore get its default.
     absent: dict[str, list[int]] = field(default_factory=dict)
-    #: By column: why its values may be read as something else than they are.
+    #: For each column, a warning that its values may have been misinterpreted.
     doubts: dict[str, str] = field(default_factory=dict)
-    #: By row: the first column whose value could not be read.
+    #: For each failed row, the first column whose value could not be read.
     failed_columns: dict[int, str] = field(default_factory=dict)
 
     def place_of(self, row: int) -> str:
-        """Of its error, for people."""
+        """Return the location of a row's error for messages: "line N", followed by the column if it is known."""
         return f"line {self.line_of(row)}" + (
             f", column {self.failed_columns[row]}" if row in self.failed_columns else ""
         )
@@ -60,7 +63,10 @@ class ParsedBlock:
 
 
 def of_type(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:
-    """A parsed column as it is stored; or texts, which ``cells`` reads."""
+    """Combine a parsed column into one array, casting timestamps to the storage type.
+
+    Strings are left for `convert_strings`.
+    """
     array = column.combine_chunks()
     if isinstance(array, pa.ChunkedArray):
         array = pa.concat_arrays(array.chunks) if array.num_chunks else pa.array([], type=array.type)
@@ -70,7 +76,7 @@ def of_type(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:
 
 
 def check_new_columns(names: Sequence[str], *, unknown: UnknownNames) -> None:
-    """Whether a row may add these columns. Raises ColumnUnknown, InvalidColumnName."""
+    """Raise ColumnUnknown or InvalidColumnName unless a row may add columns with these names."""
     for name in names:
         if unknown == "refused":
             raise ColumnUnknown(f"Column {name} unknown")

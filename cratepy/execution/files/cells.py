@@ -1,8 +1,8 @@
-"""Texts of a file read as the types of their columns, in all the ways that can mean one thing only.
+"""Converts the strings of a parsed chunk to the types of their columns, accepting every unambiguous notation.
 
-In: the columns of a chunk. Out: the same with SQL values for texts, and an error for each row with one that cannot be read, which
-names the value and the option that would read it. What a cast takes as it is goes by the column; the rest is spelled anew first
-(``numbers``, ``days``).
+A column that a cast accepts as it is gets converted in one step. Otherwise each distinct string is normalized first
+(see ``numbers.py`` and ``dates.py``). A row with an unreadable value gets an error that names the value and the option
+that would read it.
 """
 
 from __future__ import annotations
@@ -30,23 +30,25 @@ from cratepy.model.schema import ColumnDefinition
 from cratepy.model.types import CONSTRUCTED_KINDS, JSON_TEXT_KINDS, NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, innermost
 
 _TIMES: Final = TIMESTAMP_KINDS | {"date"}
-#: Kinds whose values are written in more ways than a cast takes.
+#: The type kinds for which files use more notations than a cast accepts.
 _SPELLED: Final = (
     CONSTRUCTED_KINDS | NUMERIC_KINDS | _TIMES | {"boolean", "ip", "uuid", "time without time zone", "json", "jsonb"}
 )
-#: Digits and signs of full width, as they are typed beside Chinese and Japanese.
+#: Maps the full-width digits and signs used in Chinese and Japanese text to ASCII.
 _NARROW: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xFF5F)} | {0x3000: 0x20}
-#: PostgreSQL's other words for booleans.
+#: PostgreSQL's additional spellings of booleans.
 _BOOLEANS: Final = dict.fromkeys(("yes", "y", "on", "1"), "true") | dict.fromkeys(("no", "n", "off", "0"), "false")
 
 
 def read_texts(
     parsed: ParsedBlock, layout: TableLayout, options: CopyOptions, *, is_csv: bool = True, may_widen: bool = False
 ) -> None:
-    """Read all texts that stand in columns of other types; rows with one that cannot be read fail.
+    """Convert the strings in a parsed block's non-text columns to the column types, in place. Unreadable values fail
+    their rows.
 
-    A guessed type reads only texts whose value it keeps, and outside CSV only times: ``"5"`` in JSON is no number.
-    With ``may_widen`` the fractions of a guessed integer column are left for a writer, which widens the column.
+    A column whose type was inferred accepts only strings whose value the conversion preserves, and outside CSV only
+    timestamps and dates: ``"5"`` in JSON is not a number. With ``may_widen``, fractions in an inferred integer column
+    are left for the writer, which widens the column.
     """
     for place, name in enumerate(parsed.targets):
         column, values = layout.find(name), parsed.columns[place]
@@ -67,7 +69,7 @@ def read_texts(
             if stored is not None:
                 if column.type.is_timestamp and is_number(array):
                     _note_doubt(parsed, name, stored.cast(pa.int64()))
-                # Rows that do not name the column get its default later, one by one.
+                # Rows that omit the column get its default later, one by one.
                 parsed.columns[place] = values if name in parsed.absent else stored
                 continue
         if isinstance(values, pa.Array):
@@ -83,18 +85,24 @@ def read_texts(
 
 
 def _cast_all(texts: pa.Array, column: ColumnDefinition) -> pa.Array | None:
-    """Cast all texts at once, or return None if each has to be looked at."""
+    """Cast a string array to the column's type in one step.
+
+    Return None if the values have to be converted individually.
+    """
     if not column.is_guessed:
         return text_column(texts, column.type)
     stored = cast_unchanged(texts, column.type)
     if stored is None and column.type.is_numeric:
-        # Arrow's CSV reader allows blanks around numbers, and its cast does not.
+        # Arrow's CSV reader allows spaces around numbers, but its cast does not.
         return cast_unchanged(pc.ascii_trim_whitespace(texts), column.type)
     return stored
 
 
 def _is_plain(texts: pa.Array, column: ColumnDefinition, options: CopyOptions) -> bool:
-    """Whether a cast of the texts, if there is one, means what the file does."""
+    """Return True if a successful direct cast of the strings would give the values that the file means.
+
+    It would not for digit-only dates, or for numbers that contain a point when the decimal separator is a comma.
+    """
     if column.type.kind in _TIMES:
         return not may_be_days(texts)
     if column.type.is_numeric and options.separator_of(column.name) == ",":
@@ -103,7 +111,7 @@ def _is_plain(texts: pa.Array, column: ColumnDefinition, options: CopyOptions) -
 
 
 def _all_numbers(values: list[Any] | pa.Array) -> pa.Array | None:
-    """The column as whole numbers, if there is nothing else in it."""
+    """Return the values as an int64 array if all non-null values are integers, and None otherwise."""
     if isinstance(values, pa.Array):
         return values.cast(pa.int64()) if pa.types.is_int64(values.type) else None
     types = set(map(type, values))
@@ -116,7 +124,10 @@ def _all_numbers(values: list[Any] | pa.Array) -> pa.Array | None:
 
 
 def _note_doubt(parsed: ParsedBlock, name: str, numbers: pa.Array) -> None:
-    """Numbers are milliseconds in every cast, but years, seconds and the days of spreadsheets look like them."""
+    """Add a warning to the block if a timestamp column's numbers all fall in January 1970.
+
+    Casts read numbers as milliseconds, but such small numbers are probably years, seconds or spreadsheet day numbers.
+    """
     number = of_january_1970(numbers)
     if number is not None:
         parsed.doubts[name] = (
@@ -125,7 +136,7 @@ def _note_doubt(parsed: ParsedBlock, name: str, numbers: pa.Array) -> None:
 
 
 def _all_texts(values: list[Any] | pa.Array) -> pa.Array | None:
-    """The column as texts, if there is nothing else in it."""
+    """Return the values as a string array if all non-null values are strings, and None otherwise."""
     if isinstance(values, pa.Array):
         return values if pa.types.is_string(values.type) else None
     types = set(map(type, values))
@@ -135,7 +146,7 @@ def _all_texts(values: list[Any] | pa.Array) -> pa.Array | None:
 def _read_cells(
     parsed: ParsedBlock, place: int, column: ColumnDefinition, options: CopyOptions, *, may_widen: bool
 ) -> None:
-    """Read the texts among the raw values of a column."""
+    """Convert the strings among one column's raw values in place, and record an error for each row that fails."""
     values = parsed.columns[place]
     assert isinstance(values, list)
     texts = {value for value in values if type(value) is str}
@@ -154,17 +165,20 @@ def _add_errors(parsed: ParsedBlock, values: list[Any], errors: dict[str, str]) 
         message = errors.get(value) if type(value) is str else None
         if message is not None:
             before = parsed.errors.get(row)
-            # All that is wrong with a row at once: its cells are often of the same country.
+            # Report all errors of a row together, because its cells often share one regional format.
             parsed.errors[row] = ConversionError(message if before is None else f"{before.message}; {message}")
 
 
 def _read(
     texts: Collection[str], column: ColumnDefinition, options: CopyOptions, *, may_widen: bool
 ) -> tuple[dict[str, Any], dict[str, str]]:
-    """The values by their texts, and messages for the texts that have none."""
+    """Convert distinct strings to the column's type.
+
+    Return two maps keyed by string: the values, and the error messages.
+    """
     data_type = column.type
     if data_type.kind in JSON_TEXT_KINDS or data_type.kind == "composite":
-        spelled = {text: text for text in texts}  # They hold strings, whose characters are not ours to change.
+        spelled = {text: text for text in texts}  # These contain strings, whose characters must not change.
     else:
         narrow = {text: narrowed(text) for text in texts}
         spell = _speller(narrow.values(), column, options)
@@ -189,11 +203,15 @@ def _read(
 
 
 def narrowed(text: str) -> str:
+    """Replace full-width digits, letters and signs with their ASCII equivalents."""
     return text if text.isascii() else text.translate(_NARROW)
 
 
 def _vector(value: Any) -> Any:
-    """A vector, which has no cast from text, by its JSON or as PostgreSQL's array; anything else as it is."""
+    """Parse a string in JSON or PostgreSQL array syntax into a list of floats. Return any other value unchanged.
+
+    Vectors need this because they have no cast from text.
+    """
     if not isinstance(value, str):
         return value
     try:
@@ -215,7 +233,7 @@ def _is_array_of_documents(data_type: DataType) -> bool:
 
 
 def _array_elements(value: Any) -> Any:
-    """Return the raw elements of an array's text, in JSON or PostgreSQL's form; anything else stays as it is."""
+    """Parse a string in JSON or PostgreSQL array syntax into its raw elements. Return any other value unchanged."""
     if not isinstance(value, str):
         return value
     try:
@@ -225,12 +243,13 @@ def _array_elements(value: Any) -> Any:
 
 
 def _speller(texts: Collection[str], column: ColumnDefinition, options: CopyOptions) -> Callable[[str], str]:
+    """Return a function that rewrites a column's strings into a notation that a cast accepts."""
     data_type, name = column.type, column.name
     if data_type.is_numeric:
         return number_speller(texts, options.separator_of(name), is_whole=data_type.is_integer)
     if data_type.kind in _TIMES:
         order = options.inferred_orders.get(name, options.date_order)
-        # Digits alone, such as 20240131, and weeks are days only for a column that was declared as one of times.
+        # Digit-only strings such as 20240131, and ISO weeks, count as dates only if the column's type was declared.
         spell = day_speller(() if column.is_guessed else texts, order, is_inferred=name in options.inferred_orders)
         return (lambda text: text if re.search(WEEK, text) else spell(text)) if column.is_guessed else spell
     if data_type.kind == "boolean" and not column.is_guessed:
@@ -239,7 +258,7 @@ def _speller(texts: Collection[str], column: ColumnDefinition, options: CopyOpti
 
 
 def _hint(text: str, data_type: DataType) -> str:
-    """What would read the text, as the end of a message."""
+    """Return a suffix for an error message that names the option that would read the string, or "" if there is none."""
     if not text.strip():
         return ": it is empty; say empty_string_as_null = true"
     if data_type.is_numeric:

@@ -1,11 +1,10 @@
-"""The contents of a file for COPY FROM: chunks of whole lines (or Parquet batches), unpacked and in UTF-8.
+"""Reads a file as bounded chunks of whole records (or Parquet batches), decompressed and converted to UTF-8.
 
-In: a :class:`~cratepy.execution.files.sources.SourceFile`. Out: an iterator of bounded chunks, to be read on a worker
-thread::
+The iterator blocks, so consume it on a worker thread. Text files pass through these stages:
 
-    bytes ──gzip or zstd, if they begin so──► ──encoding──► ──skip, header (CSV)──► chunks that end where a record ends
+  bytes ──► gzip or zstd (by magic number) ──► encoding ──► skip, header (CSV) ──► chunks of whole records
 
-A file that breaks off gives what is whole, and then raises.
+A truncated file yields its complete records and then raises an error.
 """
 
 from __future__ import annotations
@@ -41,11 +40,11 @@ from cratepy.storage.operations import ColumnRange
 _GZIP: Final = b"\x1f\x8b"
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"
 _GZIP_WINDOW: Final = zlib.MAX_WBITS | 16
-#: Compressed bytes that are read at once.
+#: The number of compressed bytes per read.
 _PACKED_BYTES: Final = 64 * 1024
-#: If the text that is in no chunk yet is as long as so many chunks, it begins with one very long record.
+#: If the buffered text is as long as this many chunks, it must begin with one very long record.
 _LONG_LINE_CHUNKS: Final = 3
-#: What other files begin with, and what to do with them.
+#: The magic numbers of unsupported formats, each with advice for the error message.
 _OTHERS: Final = (
     (b"PK\x03\x04", "a ZIP archive or an Excel workbook; unpack it, or save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old Excel workbook; save the sheet as CSV"),
@@ -57,33 +56,33 @@ _OTHERS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """Whole records of a file: lines from ``first_line`` (counted from 1), or a batch of a Parquet file."""
+    """Whole records of a file: the lines starting at ``first_line`` (counted from 1), or a batch of a Parquet file."""
 
     data: bytes | pa.RecordBatch
     first_line: int
-    #: How far into the file this chunk reaches, in bytes on disk.
+    #: The offset in the file, in bytes on disk, up to which the file has been read.
     bytes_done: int
     encoding: Encoding = Encoding()
-    #: Of a CSV file.
+    #: Set for CSV files only.
     header: Header | None = None
-    #: Whether any parser of CSV reads it right; see ``records``.
+    #: True if the quoting is regular, so that any CSV parser reads the chunk correctly. See ``csv_records.py``.
     is_regular: bool = True
     #: For JSON that was rewritten with one row on each line: the line of the file in which each row begins.
     row_lines: Sequence[int] | None = None
-    #: Why such a row is malformed, by its index.
+    #: For such JSON, the error message of each malformed row, keyed by row index.
     faults: Mapping[int, str] = field(default_factory=dict)
 
     def line_of(self, index: int) -> int:
-        """Return the line of the file for a line of a JSON chunk, which is counted from 0."""
+        """Return the line number in the file for the zero-based line ``index`` of a JSON chunk."""
         return self.first_line + index if self.row_lines is None else self.row_lines[index]
 
 
 def read_chunks(
     file: SourceFile, options: CopyOptions, wanted: Collection[str] | None = None, ranges: Sequence[ColumnRange] = ()
 ) -> Generator[Chunk, None, None]:
-    """The chunks of a file, each read when asked for. Raises BadCopyFileFormat if the file turns out to be unreadable.
+    """Yield the chunks of a file, reading each on demand. Raises BadCopyFileFormat if the file is unreadable.
 
-    Of a Parquet file only the ``wanted`` columns are read, and only the row groups that may have rows in the ``ranges``.
+    From a Parquet file, only the ``wanted`` columns and the row groups that may match ``ranges`` are read.
     """
     with opened(file) as raw:
         if file.format == "parquet":
@@ -93,7 +92,7 @@ def read_chunks(
 
 
 def beginning(file: SourceFile, options: CopyOptions) -> bytes:
-    """The first lines of a text file in UTF-8; of a Parquet file its mark."""
+    """Return the first bytes of a text file, decompressed and in UTF-8, or the magic number of a Parquet file."""
     with opened(file) as raw:
         if _first_bytes(raw).startswith(b"PAR1"):
             return b"PAR1"
@@ -107,25 +106,25 @@ def _first_bytes(raw: IO[bytes]) -> bytes:
 
 @contextlib.contextmanager
 def opened(file: SourceFile) -> Iterator[IO[bytes]]:
-    """The open file; what goes wrong while it is read is raised as a CrateError."""
+    """Open a file for the duration of the block, converting I/O and Arrow errors to CrateError."""
     try:
         with file.open() as raw:
             yield raw
     except (OSError, pa.ArrowException) as error:
-        # Arrow's own errors of reading have no number of the system.
+        # Arrow's own read errors have no errno.
         if isinstance(error, OSError) and error.errno is not None:
             raise BadRequest(f"the file cannot be read ({error.strerror})") from error
         raise BadCopyFileFormat(str(error)) from error
 
 
 def parquet_file(file: SourceFile, raw: IO[bytes], **options: Any) -> Any:
-    """Arrow's reader of the file."""
-    # Ten megabytes of code that only nodes need that read such files.
+    """Open a Parquet file with Arrow's reader. Raises BadCopyFileFormat if its footer is missing."""
+    # Imported lazily: it is ten megabytes of code that only nodes reading Parquet need.
     from pyarrow import parquet as pq
 
     if raw.read(4) == b"PAR1" and (raw.seek(-4, 2) < 8 or raw.read(4) != b"PAR1"):
-        raise BadCopyFileFormat(f"{ENDS_TOO_EARLY}: a Parquet file has the place of its rows at its end")
-    # Days of Spark and Hive go beyond the years that nanoseconds reach.
+        raise BadCopyFileFormat(f"{ENDS_TOO_EARLY}: its Parquet footer is missing")
+    # The INT96 timestamps of Spark and Hive exceed the range of nanosecond timestamps.
     return pq.ParquetFile(
         file.path or raw, coerce_int96_timestamp_unit="ms", arrow_extensions_enabled=True, pre_buffer=False, **options
     )
@@ -145,7 +144,7 @@ def _parquet_chunks(
         columns = None if wanted is None or has_repeated_names else [name for name in names if name in wanted]
         ranges = () if has_repeated_names else ranges
         coded = None
-        # Reading the dictionaries of a large file twice would cost much, above all from another machine.
+        # Reading the dictionaries of a large file twice would be expensive, especially over the network.
         if file.size_bytes <= limits.HTTP_BODY_BYTES_MAX and (file.path or file.is_upload):
             raw.seek(0)
             coded = parquet_file(
@@ -192,12 +191,12 @@ def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
     text.finish()
     yield from cut()
     if text.header is not None and text.header.names and not text.has_given:
-        yield Chunk(b"", text.line, raw.tell(), encoding, text.header)  # A file without rows has columns, too.
+        yield Chunk(b"", text.line, raw.tell(), encoding, text.header)  # An empty file still has columns.
 
 
 @dataclass(slots=True, kw_only=True)
 class _Text:
-    """Text that was read and is in no chunk yet."""
+    """Buffers the decoded text of a file and cuts it into chunks of whole records."""
 
     raw: IO[bytes]
     encoding: Encoding
@@ -205,11 +204,11 @@ class _Text:
     options: CopyOptions
     skip_lines: int
     rest: bytes = b""
-    #: Whether the file has no more.
+    #: True once the end of the file has been reached.
     is_all: bool = False
-    #: Whether it should have more, which cannot be read.
+    #: True if the file is truncated or damaged, so that the rest cannot be read.
     is_cut: bool = False
-    #: The line with which ``rest`` begins, from 1.
+    #: The line number of the start of ``rest``, counted from 1.
     line: int = 1
     header: Header | None = None
     dialect: CsvDialect | None = None
@@ -217,7 +216,7 @@ class _Text:
     splitter: JsonSplitter = field(default_factory=JsonSplitter)
     #: The size of ``rest`` when it last held no complete JSON row.
     incomplete_bytes: int = 0
-    #: Whether the last byte that was read is a line feed.
+    #: True if the last byte read was a line feed.
     ends_line: bool = True
     has_given: bool = False
 
@@ -226,12 +225,14 @@ class _Text:
         self.rest += piece if self.rewriter is None else self.rewriter.rewrite(piece, is_last=self.is_all)
 
     def finish(self) -> None:
-        """Note that the file has no more, and end its last line."""
+        """Mark the end of the file, and terminate its last line if necessary."""
         self.is_all = True
         self.append(b"" if self.ends_line else b"\n")
 
     def check_long_line(self) -> None:
-        """Raise BadCopyFileFormat if the first line never ends, and CircuitBreaking if the node cannot parse it."""
+        """Raise BadCopyFileFormat if the first buffered line is too long, or CircuitBreaking if there is no memory to
+        parse it.
+        """
         is_too_long = len(self.rest) > limits.COPY_LINE_BYTES_MAX and not self.splitter.is_in_array
         if is_too_long and not last_line_end(self.rest):
             raise BadCopyFileFormat(f"a line is longer than {limits.COPY_LINE_BYTES_MAX} bytes")
@@ -241,7 +242,7 @@ class _Text:
     def json_chunks(self) -> Iterator[Chunk]:
         """Yield the complete rows as JSON Lines."""
         is_final = self.is_all or self.is_cut
-        # A long row is looked at again only when its text has doubled, so that the time stays linear.
+        # A long row is scanned again only when its text has doubled, which keeps the total time linear.
         if not is_final and len(self.rest) < min(2 * self.incomplete_bytes, limits.COPY_LINE_BYTES_MAX):
             return
         is_unclosed = self.rest.startswith(b"{") and b"}" not in self.rest
@@ -266,7 +267,7 @@ class _Text:
             )
 
     def csv_chunks(self) -> Iterator[Chunk]:
-        """Chunks that end where a record ends; the first lines are the header."""
+        """Yield chunks of the complete CSV records in the buffer, once the header has been read."""
         if not self._is_begun():
             return
         assert self.header is not None
@@ -280,14 +281,17 @@ class _Text:
                 size *= 2
                 continue
             elif self.is_all or size > limits.COPY_LINE_BYTES_MAX:
-                # A quote that never closes has taken everything behind it: its line goes alone, the others follow.
+                # An unclosed quote has swallowed the rest. Yield its line alone, and continue with the next.
                 yield self._take(misquoted_end(self.rest, delimiter), is_regular=False)
             else:
                 return
             size = limits.COPY_CHUNK_BYTES
 
     def _is_begun(self) -> bool:
-        """Whether the lines above the rows are read."""
+        """Consume the skipped lines, detect the dialect and read the header, as far as the buffer allows.
+
+        Return True once the header is known, and False if more text is needed.
+        """
         if self.skip_lines:
             self.skip_lines -= self._pass(self.skip_lines)
             if self.skip_lines:
@@ -315,10 +319,12 @@ class _Text:
         return self.header is not None
 
     def _pass_leading_lines(self) -> None:
-        """Go past empty lines and declared comments, which may be longer than what the dialect is guessed from."""
+        """Skip leading empty lines and declared comments, which may be longer than the sample used to detect the
+        dialect.
+        """
         comment = b"(?:%s[^\r\n]*+)?" % re.escape(self.options.comment.encode()) if self.options.comment else b""
         leading = re.match(b"(?:%s[\r\n])*+" % comment, self.rest)
-        assert leading is not None, "no line at all is a match"
+        assert leading is not None, "the pattern also matches the empty string"
         self._pass(line_ends(leading.group()))
 
     def _detect_dialect(self) -> CsvDialect:
@@ -332,14 +338,14 @@ class _Text:
         )
 
     def _has_header(self) -> bool:
-        """Whether enough was read to look for the header."""
+        """Return True if enough text is buffered to look for the header."""
         size = len(self.rest)
         if self.is_all or size > limits.COPY_LINE_BYTES_MAX:
             return size > 0
         return (self.is_cut or size >= HEADER_BYTES) and last_line_end(self.rest) > 0
 
     def _pass(self, lines: int) -> int:
-        """Go on behind so many lines; how many there were."""
+        """Discard up to ``lines`` lines from the buffer, and return the number discarded."""
         end = behind_lines(self.rest, lines)
         passed = line_ends(self.rest[:end])
         self.rest = self.rest[end:]
@@ -347,6 +353,7 @@ class _Text:
         return passed
 
     def _take(self, end: int, *, is_regular: bool = True) -> Chunk:
+        """Remove the first ``end`` bytes from the buffer and return them as a chunk."""
         data, self.rest = self.rest[:end], self.rest[end:]
         chunk = Chunk(data, self.line, self.raw.tell(), self.encoding, self.header, is_regular)
         self.line += line_ends(data)
@@ -355,7 +362,10 @@ class _Text:
 
 
 def _unpacked(raw: IO[bytes], options: CopyOptions) -> Iterator[bytes]:
-    """The bytes of the file, as they are or out of gzip, whatever its name says."""
+    """Yield the bytes of a file, decompressing gzip and zstd.
+
+    The format is detected from the content, not the file name.
+    """
     start = _first_bytes(raw)
     if start.startswith(_GZIP):
         yield from _inflated(raw)
@@ -373,7 +383,7 @@ def _unpacked(raw: IO[bytes], options: CopyOptions) -> Iterator[bytes]:
 
 
 def _out_of_zstd(raw: IO[bytes]) -> Iterator[bytes]:
-    # Arrow closes what it reads from, but the file is still asked how far it is read.
+    # Arrow closes its input, but the file's position is still needed afterwards.
     borrowed = SimpleNamespace(read=raw.read, closed=False, close=lambda: None)
     try:
         with pa.CompressedInputStream(pa.PythonFile(borrowed, mode="r"), "zstd") as stream:
@@ -384,7 +394,7 @@ def _out_of_zstd(raw: IO[bytes]) -> Iterator[bytes]:
 
 
 def _inflated(raw: IO[bytes]) -> Iterator[bytes]:
-    """The members of a gzip file, one after the other (RFC 1952, 2.2); zeros may fill it up."""
+    """Yield the decompressed bytes of all members of a gzip file (RFC 1952, 2.2), ignoring zero padding."""
     inflater = zlib.decompressobj(wbits=_GZIP_WINDOW)
     while packed := inflater.unused_data.lstrip(b"\0") or raw.read(_PACKED_BYTES):
         if inflater.eof:
@@ -393,7 +403,7 @@ def _inflated(raw: IO[bytes]) -> Iterator[bytes]:
                 continue
             inflater = zlib.decompressobj(wbits=_GZIP_WINDOW)
         try:
-            # A few kilobytes can inflate to a thousand times as much, so the output is taken in pieces.
+            # A few kilobytes can inflate a thousandfold, so the output is taken in bounded pieces.
             while piece := inflater.decompress(packed, limits.COPY_CHUNK_BYTES):
                 yield piece
                 if inflater.eof:
@@ -406,13 +416,13 @@ def _inflated(raw: IO[bytes]) -> Iterator[bytes]:
 
 
 class _BreaksOff(BadCopyFileFormat):
-    """The rest of a file cannot be read."""
+    """The rest of a file cannot be read, although the data before this point is valid."""
 
 
 def _gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """The same in pieces of at least ``COPY_CHUNK_BYTES``, and none between a CR and its LF.
+    """Regroup byte strings into pieces of at least ``COPY_CHUNK_BYTES``, never splitting a CR from its LF.
 
-    If the pieces break off with an error, what was there before comes first, and then _BreaksOff.
+    If the input raises BadCopyFileFormat, the data read so far is yielded first and `_TruncatedFile` is then raised.
     """
     held: list[bytes] = []
     failure: BadCopyFileFormat | None = None

@@ -1,11 +1,12 @@
-"""Executes COPY FROM: several chunks of a file are parsed and written while the next ones are read::
+"""Executes COPY FROM. Several chunks of a file are parsed and written while the next ones are read:
 
-    file ──read (thread)──► chunk ──parse, complete (thread)──► rows ──► shards (threads) ──► fsync
-             one at a time            COPY_CHUNKS_AHEAD chunks at a time
+  file ──read (thread)──► chunk ──parse, complete (thread)──► rows ──► shards (threads) ──► fsync
+         one at a time            COPY_CHUNKS_AHEAD chunks at a time
 
-Rows that fail do not fail the statement: they are counted by message, with line numbers, and without RETURN SUMMARY a warning
-tells how many there are and why the first one failed. But a file that cannot be read, or not to its end, and a statement that
-could not write one row are errors (CrateDB answers with a number of rows), unless RETURN SUMMARY tells them. Which nodes read is up to ``readers``.
+Failed rows do not fail the statement. They are counted by message, with line numbers, and without RETURN SUMMARY a
+warning gives their number and the first error. An unreadable or truncated file, or a statement that could not write any
+row, is an error (CrateDB returns a row count) unless RETURN SUMMARY reports it. ``distributed_copy.py`` decides which
+nodes read the files.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ SUMMARY_COLUMNS: Final = (
 
 
 class Copier:
-    """Executes CopyFromPlans."""
+    """Executes COPY FROM on this node and tracks its progress."""
 
     def __init__(self, *, cluster: ClusterService, blocks: BlockWriter, outside: Outside) -> None:
         self._outside = outside
@@ -70,7 +71,11 @@ class Copier:
         return self._running.get(job_id)
 
     async def copy_from(self, plan: CopyFromPlan, context: StatementContext) -> Result:
-        """Execute the plan; see the module for errors."""
+        """Import this node's share of the plan's files, and return the row count or the RETURN SUMMARY rows.
+
+        Without RETURN SUMMARY, raise an error if a file is unreadable or, unless errors are ignored, if every row
+        failed.
+        """
         options = copy_options(plan.options, plan.format)
         uris = _uris(values_of((plan.uris,), context)[0])
         files = await trio.to_thread.run_sync(
@@ -105,7 +110,7 @@ class Copier:
 
 
 class _CopyRun:
-    """One COPY FROM: what stays the same for all its chunks."""
+    """The state of one COPY FROM that is shared by all its chunks."""
 
     def __init__(
         self,
@@ -135,7 +140,7 @@ class _CopyRun:
         elif layout.definition.column_policy == "dynamic":
             self._unknown = "added"
         self._csv = CsvMemory()
-        #: What the path of the current file adds to its rows.
+        #: The column values derived from the current file's path, which are added to each of its rows.
         self._path_values: dict[str, str | None] = {}
         self._look_at(layout)
 
@@ -143,7 +148,10 @@ class _CopyRun:
         return definition_of(self._cluster, self._plan.table_uuid, self._plan.table)
 
     def _look_at(self, layout: TableLayout) -> None:
-        """Parse for this version of the table from now on; chunks that are being parsed have the one before."""
+        """Parse subsequent chunks with this version of the table's layout.
+
+        Chunks already being parsed keep the previous one.
+        """
         self._layout = layout
         self._wanted = self._plan.targets or tuple(column.name for column in layout.columns)
         computed = self._generated | self._defaults.keys() | self._path_values.keys()
@@ -151,7 +159,7 @@ class _CopyRun:
         self._json = json_memory(self._wanted, layout, needs_absent=needs_absent)
 
     async def copy_file(self, file: SourceFile) -> None:
-        """All chunks of one file; its summary is in the progress afterwards."""
+        """Import all chunks of one file, and record its summary in the statement's progress."""
         summary = FileSummary(file.uri)
         self._progress.files.append(summary)
         self._progress.file = file.uri
@@ -207,7 +215,10 @@ class _CopyRun:
         }
 
     async def _add_columns(self, batch: pa.RecordBatch) -> None:
-        """Columns that the table does not have, with the types of a Parquet file. Bad names are told with the rows."""
+        """Add the batch's columns that the table lacks, using their Parquet types.
+
+        If a name is invalid, nothing is added; the error is reported later for each row.
+        """
         definition = self._newest()
         known = {column.name for column in definition.columns}
         added = {}
@@ -229,7 +240,7 @@ class _CopyRun:
     ) -> None:
         try:
             if self._unknown == "added":
-                # Once the first chunk has added its columns the next ones are parsed the fast way.
+                # Once the first chunk has added its columns, later chunks can use the fast parser.
                 newest = self._newest()
                 if newest.version != self._layout.definition.version:
                     self._look_at(make_layout(newest))
@@ -244,7 +255,10 @@ class _CopyRun:
             gate.release()
 
     def _parse(self, chunk: Chunk, layout: TableLayout, wanted: tuple[str, ...], memory: JsonMemory) -> ParsedBlock:
-        """On a worker thread."""
+        """Parse a chunk into columns, convert its strings and add the columns from the file's path.
+
+        Runs on a worker thread.
+        """
         if not isinstance(chunk.data, bytes):
             parsed = parse_parquet(chunk.data, wanted, layout, chunk.first_line, unknown=self._unknown)
             undo_parquet_casts(parsed, chunk.data, layout)
@@ -292,7 +306,7 @@ class _CopyRun:
     def _with_defaults(
         self, name: str, values: list[Any] | pa.Array, parsed: ParsedBlock
     ) -> list[Any] | pa.Array | None:
-        """The values with defaults where a row does not name the column; None if no row does."""
+        """Return a column's values with its default filled in for rows that omit it, or None if every row omits it."""
         absent = parsed.absent.get(name)
         if not absent or not isinstance(values, list):
             return values
@@ -305,6 +319,10 @@ class _CopyRun:
         return values
 
     def _count(self, parsed: ParsedBlock, outcome: BlockOutcome, summary: FileSummary) -> None:
+        """Record the written and failed rows of a block.
+
+        With ``fail_fast``, raise JobKilled for the first failed row.
+        """
         summary.success_count = (summary.success_count or 0) + outcome.written
         self._progress.rows_written += outcome.written
         self._progress.rows_failed += len(outcome.errors)
@@ -319,7 +337,7 @@ class _CopyRun:
 
 
 def _in_parts(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:
-    """A block of very short rows in several pieces."""
+    """Split a parsed block into blocks of at most ``rows_max`` rows. A chunk of very short rows can exceed that."""
     if parsed.count <= rows_max:
         yield parsed
         return
@@ -336,6 +354,7 @@ def _in_parts(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:
 
 
 def _uris(value: Any) -> list[str]:
+    """Return the value of COPY FROM's source expression as a list of URIs. Raises BadRequest for any other type."""
     if isinstance(value, str):
         return [value]
     if isinstance(value, list) and value and all(isinstance(uri, str) for uri in value):
@@ -344,7 +363,9 @@ def _uris(value: Any) -> list[str]:
 
 
 def _raise_if_broken(progress: CopyProgress) -> None:
-    """Rows are missing that nobody has seen: what was written is not what the files hold."""
+    """Raise the error of the first file that could not be read to its end, since an unknown number of
+    rows is missing.
+    """
     for file in progress.files:
         if file.broken is not None:
             raise type(file.broken)(
@@ -353,7 +374,10 @@ def _raise_if_broken(progress: CopyProgress) -> None:
 
 
 def _raise_if_fruitless(progress: CopyProgress) -> None:
-    """Not one row: say why."""
+    """Raise an error if rows failed and none was written.
+
+    It quotes the most common message of the first failing file.
+    """
     if progress.rows_written or not any(file.first for file in progress.files):
         return
     file = next(file for file in progress.files if file.first is not None)
@@ -365,11 +389,14 @@ def _raise_if_fruitless(progress: CopyProgress) -> None:
 
 
 def _doubts(progress: CopyProgress) -> tuple[str, ...]:
+    """Return the warnings about skipped rows, guessed formats and possibly misinterpreted values."""
     return (*progress.report.list_warnings(), *(f"COPY FROM: {doubt}" for doubt in progress.doubts.values()))
 
 
 def _warnings(progress: CopyProgress, options: CopyOptions) -> tuple[str, ...]:
-    """How many rows are missing, and why the first one is; then what may be wrong in those that are there."""
+    """Return the statement's warnings: the number of failed rows with the first error, then those about the imported
+    data.
+    """
     doubts = _doubts(progress)
     file = next((file for file in progress.files if file.first is not None), None)
     if file is None or options.ignore_errors:

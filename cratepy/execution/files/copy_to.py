@@ -1,13 +1,13 @@
-"""Executes COPY TO: writes a table as JSON lines to one file for each shard, and everything else to a single file.
+"""Executes COPY TO. A table exported as JSON lines gets one file per shard; everything else goes to a single file.
 
-The query of a table gives the values and, last, the text that routes the row::
+The query for a table returns the exported values and, as its last column, the routing value of each row:
 
-    query ──batches──► lines, by shard (thread) ──append──► .c_0_.json.<job>.part ──all is well──► c_0_.json
+  query ──batches──► lines, by shard (thread) ──append──► .c_0_.json.<job>.part ──on success──► c_0_.json
 
-The files appear at the end and all at once; a statement that fails or is killed leaves none of its own, and files of an earlier one
-stay until theirs take their places. As COPY FROM, it works on the node the client talks to (CrateDB: each node writes its
-shards' files to its own disk). What is read is what a search sees: the last refresh. Source of names, options and words: CrateDB
-docs, "COPY TO"; ``FileWriterProjector``, ``LocalFsFileOutput``.
+The files get their final names together at the end. A statement that fails or is killed leaves no files, and the files
+of an earlier export remain until they are replaced. Like COPY FROM, this runs on the handler node (in CrateDB each node
+writes its shards' files to its own disk). It exports the rows visible as of the last refresh. File names, options and
+messages follow the CrateDB docs for "COPY TO", ``FileWriterProjector`` and ``LocalFsFileOutput``.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _NO_SPACE: Final = frozenset({28, 122})  # ENOSPC, EDQUOT
 
 
 class Exporter:
-    """Executes CopyToPlans."""
+    """Executes COPY TO on the handler node."""
 
     def __init__(self, *, cluster: ClusterService, run_query: RunQuery, outside: Outside) -> None:
         self._outside = outside
@@ -58,11 +58,15 @@ class Exporter:
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
 
     async def copy_to(self, plan: CopyToPlan, context: StatementContext) -> Result:
-        """Execute the plan. Raises OutputFailed, DiskFull, BadRequest, UnsupportedFeature."""
+        """Export the query's rows to a local directory or a bucket.
+
+        Raises OutputFailed, DiskFull, BadRequest, UnsupportedFeature.
+        """
         (directory,) = values_of((plan.directory,), context)
         if not isinstance(directory, str):
             raise BadRequest("The directory of COPY TO must not be NULL")
-        from cratepy.execution.files.remote import BUCKET_SCHEMES, Bucket  # with HTTP's client, which few nodes need
+        # imports the HTTP client, which few nodes need
+        from cratepy.execution.files.remote import BUCKET_SCHEMES, Bucket
 
         if directory.partition("://")[0] not in BUCKET_SCHEMES:
             return await self._write(plan, local_path(directory), context)
@@ -88,7 +92,7 @@ class Exporter:
                 await result.aclose()
             await trio.to_thread.run_sync(files.publish, limiter=self._threads)
         finally:
-            # A few unlinks, done whether or not the statement was cancelled.
+            # Remove the temporary files even if the statement was cancelled. This takes only a few unlinks.
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(files.discard)
         return Result(rowcount=rows, notices=files.notices, warnings=result.warnings)
@@ -116,7 +120,10 @@ class Exporter:
 
 
 def local_path(directory: str) -> str:
-    """The path of a directory given as a path or a ``file:`` URI. Raises BadRequest, UnsupportedFeature."""
+    """Return the absolute path of a directory given as a path or a ``file:`` URI.
+
+    Raises BadRequest, UnsupportedFeature.
+    """
     parts = urlsplit(directory)
     if parts.scheme not in ("", "file"):
         raise UnsupportedFeature(f"Cannot write {directory}: unknown scheme '{parts.scheme}'")
@@ -127,14 +134,14 @@ def local_path(directory: str) -> str:
 
 
 class _Shards:
-    """The shards whose rows are written, one after the other: those of the table, or of the partitions that the query reads."""
+    """Numbers the exported shards consecutively: those of the table, or of the partitions that the query reads."""
 
     def __init__(self, state: ClusterState, definition: TableDefinition, plan: CopyToPlan) -> None:
         self._definition = definition
         self._columns = plan.query.columns[-1 - plan.partition_columns : -1]
-        #: Of a partition by its values: its definition, and where its shards begin.
+        #: Maps a partition's values to its definition and the index of its first shard.
         self._partitions: dict[PartitionValues, tuple[TableDefinition, int]] = {}
-        #: What the name of each shard's file ends with.
+        #: The file name suffix of each shard.
         self.names = [f"{shard}_" for shard in range(0 if definition.partitioned_by else definition.shards)]
         read = {source.table_uuid for phase in plan.query.phases for source in phase.shards if source.part_of}
         for uuid in sorted(set(map(state.current_uuid, read)) & state.tables.keys()):
@@ -144,7 +151,9 @@ class _Shards:
             self.names += [f"{shard}_{partition_ident(own.partition.values)}" for shard in range(own.shards)]
 
     def of(self, batch: pa.RecordBatch) -> list[int]:
-        """The shard of each row, told by the last columns."""
+        """Return the shard index of each row, computed from the partition and routing columns at the
+        end of the batch.
+        """
         routing = batch.column(batch.num_columns - 1).to_pylist()
         if not self._definition.partitioned_by:
             shards: list[int] = shards_of(routing, self._definition).tolist()
@@ -159,13 +168,13 @@ class _Shards:
 
 
 class _Files:
-    """The files of one COPY TO; each method is work for a thread."""
+    """The output files of one COPY TO. Every method blocks and must run on a worker thread."""
 
     def __init__(self, plan: CopyToPlan, directory: str, names: Sequence[str], *, job_id: str) -> None:
         self._directory = Path(directory)
         self._compression = plan.compression
         self.notices: tuple[str, ...] = ()
-        #: What the files are called at the end, by shard, and until then.
+        #: The final and the temporary path of each file.
         self._paths = [os.path.join(directory, name) for name in names]
         self._parts = [os.path.join(directory, f".{name}.{job_id}.part") for name in names]
 
@@ -191,7 +200,8 @@ class _Files:
 
     def _append_bytes(self, index: int, data: bytes) -> None:
         try:
-            # Members of gzip one behind the other are one file. Opened each time: there may be a thousand shards.
+            # Concatenated gzip members form a valid file. It is reopened each time because there may be a thousand
+            # shards.
             with open(self._parts[index], "ab") as file:
                 file.write(self._packed(data))
         except OSError as error:
@@ -203,7 +213,7 @@ class _Files:
         return gzip.compress(data, compresslevel=_GZIP_LEVEL, mtime=0) if self._compression else data
 
     def publish(self) -> None:
-        """Give the files their names, once they are on disk, and bring the names there, too."""
+        """Fsync the temporary files, rename them to their final names, and fsync the directory."""
         for path, part in zip(self._paths, self._parts, strict=True):
             try:
                 descriptor = os.open(part, os.O_RDONLY)
@@ -220,7 +230,7 @@ class _Files:
             raise _failure("write", str(self._directory), error) from error
 
     def discard(self) -> None:
-        """Remove what has not got its name."""
+        """Delete any temporary files that have not been published."""
         for part in self._parts:
             try:
                 os.unlink(part)
@@ -255,7 +265,7 @@ class _JsonFiles(_Files):
 
 
 class _CsvFile(_Files):
-    """All rows in one file, as COPY TO STDOUT writes them."""
+    """A single CSV file with all rows, in the same format as COPY TO STDOUT."""
 
     def __init__(self, plan: CopyToPlan, lines: LineOutput, directory: str, name: str, *, job_id: str) -> None:
         super().__init__(plan, directory, [name], job_id=job_id)
@@ -273,7 +283,9 @@ class _CsvFile(_Files):
 
 
 class _ParquetFile(_Files):
-    """All rows in one file, with the types that :mod:`~cratepy.execution.files.parquet_export` chooses."""
+    """A single Parquet file with all rows, using the types that
+    :mod:`~cratepy.execution.files.parquet_export` chooses.
+    """
 
     def __init__(
         self, plan: CopyToPlan, columns: Sequence[OutputColumn], directory: str, name: str, *, job_id: str

@@ -1,7 +1,7 @@
-"""Finds out how one CSV file is written: its delimiter, comment lines, escape character and title lines.
+"""Detects the dialect of a CSV file: its delimiter, comment lines, escape character and title lines.
 
-The options of the statement decide where they are given. The rest is guessed from the beginning of the file, and each
-guess that drops a line or a character comes with a notice that names the option.
+Explicit options of the statement take precedence. The rest is guessed from the beginning of the file, and each guess
+that drops a line or a character produces a notice that names the overriding option.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _FIRST_RECORDS: Final = 50
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CsvDialect:
-    """How a CSV file is written."""
+    """The delimiter, comment syntax and escape character of a CSV file."""
 
     delimiter: str
     #: The lines above the header that belong to no record.
@@ -43,7 +43,7 @@ class CsvDialect:
     notices: tuple[str, ...]
 
     def make_rewriter(self) -> CsvRewriter | None:
-        """Return what turns the file into RFC 4180, or None if it is that already."""
+        """Return a rewriter that converts the file to RFC 4180, or None if it needs no conversion."""
         if self.comment is None and self.escape is None:
             return None
         return CsvRewriter(self.delimiter, comment=self.comment, escape=self.escape)
@@ -54,7 +54,7 @@ def detect_dialect(
 ) -> CsvDialect:
     """Return the dialect of a file that begins with ``text``, decoded as Latin-1.
 
-    ``usual_delimiter`` is the one of the options, or the one that the name of the file suggests.
+    ``usual_delimiter`` is the delimiter from the options, or the one that the file name suggests.
     """
     text = re.sub(r"\r\n?", "\n", text)
     notices: list[str] = []
@@ -110,7 +110,9 @@ def _first_rows(text: str, delimiter: str, first_line: int = 1) -> list[Record]:
 
 
 def _header_delimiter(text: str) -> str:
-    """Return a comma, unless the first line has none outside quotes and exactly one of the other delimiters."""
+    """Return the only known delimiter that occurs outside quotes in the first line, or a comma if there are none or
+    several.
+    """
     line = text.lstrip("\n").split("\n", 1)[0]
     line = re.sub('"[^"]*"', "", line)
     found = [delimiter for delimiter in _DELIMITERS if delimiter in line]
@@ -118,7 +120,9 @@ def _header_delimiter(text: str) -> str:
 
 
 def _choose_delimiter(text: str, usual: str | None) -> str:
-    """Return the delimiter that gives the most rows of one width."""
+    """Return the delimiter that splits the most rows into the same number of cells, falling back to ``usual`` or a
+    comma.
+    """
     present = [delimiter for delimiter in dict.fromkeys((usual or "") + _DELIMITERS) if delimiter in text]
     scores = {delimiter: _regularity(_first_rows(text, delimiter)) for delimiter in present}
     best = max(scores, key=scores.__getitem__, default=None)
@@ -126,7 +130,10 @@ def _choose_delimiter(text: str, usual: str | None) -> str:
 
 
 def _regularity(rows: Sequence[Record]) -> tuple[int, int]:
-    """Return how many rows have the most common width above one, and that width. A minority counts as none."""
+    """Return how many rows have the most common width greater than one, and that width.
+
+    Return (0, 0) if fewer than half of the rows have it and the first row has a single cell.
+    """
     widths = Counter(len(row.cells) for row in rows)
     count, width = max(((count, width) for width, count in widths.items() if width > 1), default=(0, 0))
     return (count, width) if count and (2 * count >= len(rows) or len(rows[0].cells) > 1) else (0, 0)
@@ -136,10 +143,11 @@ def _regularity(rows: Sequence[Record]) -> tuple[int, int]:
 
 
 def _guess_comments(text: str, without_hashes: str, delimiter: str, options: CopyOptions) -> tuple[str | None, int]:
-    """Return the pattern of the comments among the rows, and the number of lines that comments take above the header.
+    """Return a pattern for the comment lines among the rows (or None), and the number of comment lines above the
+    header.
 
-    A value may begin with # too, such as a colour. So a line with as many cells as the other rows is a comment only if
-    a space follows the #, and comments stand above the header.
+    A value, such as a colour, may also begin with #. A line with as many cells as the other rows is therefore a comment
+    only if a space follows the # and there are comments above the header.
     """
     rows = _first_rows(without_hashes, delimiter)
     if not rows:
@@ -163,7 +171,10 @@ def _guess_comments(text: str, without_hashes: str, delimiter: str, options: Cop
 
 
 def _find_hash_header(lines: Sequence[str], rows: Sequence[Record], delimiter: str, width: int) -> int | None:
-    """Return which of the lines above the ``rows`` is the header, as in ``#,name`` or ``# x,y``; None if none is."""
+    """Return the index in ``lines`` of a header that starts with #, such as ``#,name`` or ``# x,y``, or None.
+
+    ``lines`` are the lines that precede ``rows``.
+    """
     is_first_row_data = _has_numbers(rows[0])
     has_later_numbers = any(map(_has_numbers, rows[1:]))
     found = None
@@ -201,7 +212,9 @@ def _needs_backslashes(text: str, delimiter: str, *, is_whole_file: bool) -> boo
 
 
 def _is_well_formed(text: str, delimiter: str, *, is_whole_file: bool) -> bool:
-    """Return True if all quotes close, and the rows have one width from the first row of the usual width on."""
+    """Return True if all quotes are closed and all rows have the same width, ignoring leading rows with
+    a single cell.
+    """
     rows: list[Record] = []
     for row in records(text, delimiter, 1, is_regular=False):
         if row.error is not None:
@@ -257,7 +270,7 @@ def _is_second_header(rows: Sequence[Record]) -> bool:
 
 
 def _first_full_row(rows: Sequence[Record]) -> Record | None:
-    """Return the first row that is not a title. A title fills one cell, or a few of many."""
+    """Return the first row that is not a title line. A title fills only one cell, or a few out of many."""
     filled = [sum(bool(cell.strip()) for cell in row.cells) for row in rows]
     most = min(max(filled, default=0), _regularity(rows)[1])
     pairs = zip(rows, filled, strict=True)

@@ -13,7 +13,10 @@ from cratepy.execution.files.records import last_line_end
 
 
 class CsvRewriter:
-    """Rewrites one file piece by piece. ``comment`` is a regular expression for a comment line without its end."""
+    """Rewrites one CSV file incrementally.
+
+    ``comment`` is a regular expression for a comment line without its line ending.
+    """
 
     def __init__(self, delimiter: str, *, comment: str | None, escape: str | None) -> None:
         d, e = re.escape(delimiter), re.escape(escape or "")
@@ -25,7 +28,7 @@ class CsvRewriter:
         comment = comment or "(?!)"
         self._delimiter, self._escape = delimiter, escape
         self._comment = re.compile(comment)
-        # A thousand records at a time, because other threads wait while a pattern runs.
+        # Match at most a thousand records at a time, because a running pattern holds the GIL.
         self._unchanged = re.compile(rf"(?:(?!{comment}){plain}(?:{d}{plain})*+(?:\r\n|\n|\r)){{0,1000}}+")
         self._record = re.compile(rf"{cell}(?:{d}{cell})*+(?=[\r\n])")
         self._unfinished = re.compile(rf'(?:{cell}{d})*+(?:{blanks}"{content}|{cell})\Z')
@@ -37,7 +40,7 @@ class CsvRewriter:
         self._held = b""
 
     def rewrite(self, data: bytes, *, is_last: bool) -> bytes:
-        """Return the records that are complete with ``data``, and keep the remainder for the next call."""
+        """Append ``data`` and return the rewritten complete records, keeping the remainder for the next call."""
         data = self._held + data
         may_wait = not is_last and len(data) <= limits.COPY_LINE_BYTES_MAX
         # Latin-1 has one character for each byte, so the bytes of UTF-8 pass unchanged.

@@ -1,8 +1,7 @@
-"""Chunks of CSV files to columns of a table.
+"""Parses chunks of CSV files into table columns.
 
-In: a chunk of whole records. Out: a :class:`~cratepy.execution.files.blocks.ParsedBlock`. The fast way parses all rows at
-once (Arrow's CSV reader with the columns' types); if a row refuses, the chunk is parsed again as texts, and then record by
-record, so that errors have line numbers.
+The fast path parses a whole chunk with Arrow's CSV reader, using the column types. If a row is rejected, the chunk is
+parsed again as strings, and finally record by record, so that errors have line numbers.
 """
 
 from __future__ import annotations
@@ -30,27 +29,28 @@ from cratepy.records import dataclass
 
 _TRUE: Final = ["true", "t", "TRUE", "True"]
 _FALSE: Final = ["false", "f", "FALSE", "False"]
-#: What Arrow's reader is asked for, best first: columns of their types, timestamps with an offset, timestamps as texts
-#: (milliseconds, most of all: what CrateDB writes), all as texts.
+#: The modes tried with Arrow's reader, best first: typed columns; timestamps with a UTC offset; timestamps as strings
+#: (mainly for milliseconds, which CrateDB writes); all columns as strings.
 _MODES: Final = ("plain", "zoned", "stamps", "texts")
 
 
 @dataclass(slots=True)
 class CsvMemory:
-    """The first of the ``_MODES`` that may fit the next chunk of a file."""
+    """Remembers the first of the ``_MODES`` that is worth trying on the next chunk."""
 
     mode: str = "plain"
 
 
 @dataclass(frozen=True, slots=True)
 class _Columns:
-    """The columns of a file by their places: the names of all, the places of those to import."""
+    """The columns of a CSV file: the names of all of them, and the indexes of those to import."""
 
     names: tuple[str, ...]
     targets: tuple[int, ...]
 
     @property
     def unnamed(self) -> tuple[int, ...]:
+        """Return the indexes of the columns that have no name in the header."""
         return tuple(place for place, name in enumerate(self.names) if not name)
 
 
@@ -64,7 +64,11 @@ def parse_csv(
     *,
     unknown: UnknownNames,
 ) -> ParsedBlock:
-    """A chunk of records. ``names`` are the file's columns, ``wanted`` those to import; new columns are texts."""
+    """Parse a chunk of CSV records into a `ParsedBlock`.
+
+    ``names`` are the file's columns and ``wanted`` are those to import. Columns that the table lacks are read as
+    strings.
+    """
     if options.unquoted_empty_as_null:
         assert isinstance(chunk.data, bytes)
         assert chunk.header is not None
@@ -78,7 +82,7 @@ def parse_csv(
         for mode in _MODES[_MODES.index(memory.mode) :]:
             table = _by_arrow(chunk.data, columns, chunk.header.delimiter, layout, options, mode=mode)
             if table is not None:
-                # Odd values in one chunk are no reason to look at each of all others.
+                # Unusual values in one chunk are no reason to parse all later chunks as strings.
                 memory.mode = memory.mode if mode == "texts" else mode
                 break
     if table is None or _has_odd_rows(table, columns, chunk):
@@ -89,7 +93,7 @@ def parse_csv(
 
 
 def _type_of(name: str, layout: TableLayout) -> DataType:
-    """Text for a column that is added, because all that is in a CSV file is."""
+    """Return the type of a table column, or text for a new column, since CSV values are untyped."""
     column = layout.find(name)
     return TEXT if column is None else column.type
 
@@ -97,7 +101,11 @@ def _type_of(name: str, layout: TableLayout) -> DataType:
 def _by_arrow(
     data: bytes, columns: _Columns, delimiter: str, layout: TableLayout, options: CopyOptions, *, mode: str
 ) -> pa.Table | None:
-    """The targets and the columns without a name by Arrow's reader, called by their places; None if a record does not fit."""
+    """Parse the target and unnamed columns with Arrow's CSV reader. Return None if a record does not fit the types of
+    ``mode``.
+
+    The columns of the resulting table are named by their indexes.
+    """
     types = {str(place): pa.string() for place in columns.unnamed}
     for place in columns.targets:
         name = columns.names[place]
@@ -106,9 +114,9 @@ def _by_arrow(
             data_type.kind not in PARSED_KINDS
             or mode == "texts"
             or (mode == "stamps" and data_type.is_timestamp)
-            # To Arrow 1.200 is a fraction.
+            # Arrow would read 1.200 as a fraction.
             or (options.separator_of(name) == "," and data_type.is_numeric)
-            # Arrow takes 01067 for 1067, and rounds long numbers.
+            # Arrow reads 01067 as 1067, and rounds long numbers.
             or (data_type.is_numeric and layout.column(name).is_guessed)
         ):
             types[str(place)] = pa.string()
@@ -138,7 +146,10 @@ def _by_arrow(
 
 
 def _has_odd_rows(table: pa.Table, columns: _Columns, chunk: Chunk) -> bool:
-    """Whether a row has a value where the header has no name, or may have no value at all."""
+    """Return True if a row has a value in an unnamed column, or consists only of delimiters and spaces.
+
+    Such a chunk must be parsed record by record.
+    """
     if any(
         pc.any(pc.fill_null(pc.not_equal(table.column(str(place)), ""), False)).as_py() for place in columns.unnamed
     ):
@@ -161,7 +172,10 @@ def _has_odd_rows(table: pa.Table, columns: _Columns, chunk: Chunk) -> bool:
 def _by_record(
     chunk: Chunk, columns: _Columns, header: Header, new: str | None, layout: TableLayout, options: CopyOptions
 ) -> ParsedBlock:
-    """Record by record: too many values are an error of the record, too few leave the last columns NULL."""
+    """Parse a chunk record by record, with an error for each bad record.
+
+    A record with too many values fails, and one with too few gets NULL in its last columns.
+    """
     assert isinstance(chunk.data, bytes)
     names = columns.names
     values: list[list[Any] | pa.Array] = [[] for _ in columns.targets]
@@ -194,11 +208,12 @@ def _by_record(
 
 
 def _unnamed_value(cells: Sequence[str], columns: _Columns) -> str | None:
+    """Return the first non-blank cell in a column that has no name in the header, or None."""
     return next((cells[p] for p in columns.unnamed if p < len(cells) and cells[p].strip()), None)
 
 
 class _LazyLines:
-    """Line numbers of records, counted only if somebody asks (a row failed)."""
+    """Maps rows to line numbers. The lines are counted only on first use, which happens when a row has failed."""
 
     def __init__(self, chunk: Chunk, delimiter: str) -> None:
         self._chunk = chunk

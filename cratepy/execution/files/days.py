@@ -1,8 +1,8 @@
-"""Days and times as people, spreadsheets and programs write them, as ISO 8601 has them.
+"""Normalizes the date and time notations of people, spreadsheets and programs to ISO 8601, so that a cast accepts them.
 
-In: the texts of a column of times. Out: texts that a cast takes. ISO's own other spellings (``20240131``, ``2024/1/31``,
-``20240131T1200Z``, ``2024-W05-3``) and months by their English names can mean one thing only. ``01/02/2024`` takes the option
-``date_order``, whose values are those of PostgreSQL's DateStyle; years of two digits are those from 1970 to 2069, as there.
+The other ISO forms (``20240131``, ``2024/1/31``, ``20240131T1200Z``, ``2024-W05-3``) and English month names are
+unambiguous. ``01/02/2024`` needs the option ``date_order``, which takes the values of PostgreSQL's DateStyle. As in
+PostgreSQL, two-digit years mean 1970 to 2069.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _MONTH: Final = (
 )
 #: Three short numbers, of which the first or the last may be the year. Version numbers look the same.
 SHORT_YEAR: Final = r"^\D*\d{1,2}[-/.]\d{1,2}[-/.]\d{1,2}(\D|$)"
-#: A week of ISO 8601 without a day. A cast takes it for its Monday.
+#: An ISO 8601 week without a day. A cast reads it as that week's Monday.
 WEEK: Final = r"\d-?W\d\d(\D?$|[T ])"
 _TEXT: Final = re.compile(
     r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]{0,6},? )?"
@@ -34,26 +34,27 @@ _TEXT: Final = re.compile(
     r"(?: ?(?P<half>[ap])\.?m\.?)?(?: ?(?P<zone>z|utc|gmt|[+-]\d\d(?::?\d\d)?))?)?",
     re.IGNORECASE,
 )
-#: What Python's reader of ISO 8601 is asked for, which takes any character between day and time.
+#: The strings passed to Python's ISO 8601 parser, which by itself would accept any character between date and time.
 _ISO: Final = re.compile(r"\d{4}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?)(?:[T ]\d\d[\d:.,]*(?:Z|[+-]\d\d(?::?\d\d)?)?)?")
 
-#: Days in digits alone, the first with or without a time.
+#: Digit-only dates. The year-first form may include a time.
 _YEAR_MONTH_DAY: Final = re.compile(
     r"(?:19|20)\d\d(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])(?:(?:[01]\d|2[0-3])[0-5]\d[0-5]\d)?"
 )
 _DAY_MONTH_YEAR: Final = re.compile(r"(?:0[1-9]|[12]\d|3[01])(?:0[1-9]|1[0-2])(?:19|20)\d\d")
 _MONTH_DAY_YEAR: Final = re.compile(r"(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])(?:19|20)\d\d")
-#: Bytes of such a text with some blanks around it. Most columns have longer ones only, and are not looked at any further.
+#: The maximum length of a digit-only date with some surrounding spaces. Most columns have only longer strings and are
+#: skipped.
 _DIGITS_MAX: Final = 18
 _JANUARY_MS: Final = 31 * 86_400_000
-#: What stands for no day among eight digits.
+#: Eight-digit placeholders that mean "no date".
 _NO_DAYS: Final = frozenset({"00000000", "99999999", "99991231"})
 
 
 def day_speller(texts: Collection[str], date_order: str | None, *, is_inferred: bool = False) -> Callable[[str], str]:
-    """Return what spells the texts of a column as ISO 8601 usually does; a text that it does not know stays as it is.
+    """Return a function that rewrites a column's date strings as ISO 8601, leaving unrecognized strings unchanged.
 
-    An order that ``is_inferred`` from other values, and not stated, does not hold for years of two digits.
+    If the date order ``is_inferred`` from other values rather than given, it is not applied to two-digit years.
     """
     expand = _expander(texts)
     if is_inferred:
@@ -62,7 +63,9 @@ def day_speller(texts: Collection[str], date_order: str | None, *, is_inferred: 
 
 
 def may_be_days(texts: pa.Array) -> bool:
-    """Whether some texts are digits that may be a day, where a cast sees milliseconds."""
+    """Return True if some string has exactly 8 or 14 digits, so it may be a date that a cast would read as
+    milliseconds.
+    """
     shortest = pc.min(pc.binary_length(texts)).as_py()
     if shortest is None or shortest > _DIGITS_MAX:
         return False
@@ -70,20 +73,28 @@ def may_be_days(texts: pa.Array) -> bool:
 
 
 def is_number(texts: pa.Array) -> bool:
-    """Whether the first text is a whole number; then all are that were cast to times together."""
+    """Return True if the first non-null string consists of digits.
+
+    For strings that were cast to timestamps together, this implies that all of them do.
+    """
     some = texts.drop_null()
     return len(some) > 0 and some[0].as_py().isdigit()
 
 
 def of_january_1970(numbers: pa.Array) -> int | None:
-    """One of the numbers if all of them, as milliseconds, are times of January 1970."""
+    """Return the smallest number if all numbers, read as milliseconds since the epoch, fall in January 1970.
+
+    Otherwise return None.
+    """
     ends = pc.min_max(numbers).as_py()
     least, most = ends["min"], ends["max"]
     return least if least is not None and least > 0 and most < _JANUARY_MS else None
 
 
 def day_hint(text: str) -> str:
-    """The option that would read a text that was not read, as the end of a message; "" if there is none."""
+    """Return a suffix for an error message that names the ``date_order`` that would read the string, or "" if none
+    would.
+    """
     text = text.strip()
     match = _TEXT.fullmatch(_year_last(text))
     if match is None or match["a"] is None or len(match["a"]) > 2:
@@ -99,11 +110,12 @@ def day_hint(text: str) -> str:
 
 
 def _is_number(text: str) -> bool:
-    """Whether a text has as many digits as a day, or a day and a time, and nothing else."""
+    """Return True if the string consists of exactly 8 digits (a date) or 14 digits (a date and a time)."""
     return len(text) in (8, 14) and text.isascii() and text.isdigit()
 
 
 def _year_first(text: str) -> str:
+    """Insert ISO separators into a digit-only ``YYYYMMDD[hhmmss]`` string. Return other strings unchanged."""
     if not _is_number(text):
         return text
     time = f" {text[8:10]}:{text[10:12]}:{text[12:]}" if len(text) == 14 else ""
@@ -111,11 +123,15 @@ def _year_first(text: str) -> str:
 
 
 def _year_last(text: str) -> str:
+    """Insert slashes into a digit-only date that ends with the year. Return other strings unchanged."""
     return f"{text[:2]}/{text[2:4]}/{text[4:]}" if _is_number(text) else text
 
 
 def _expander(texts: Collection[str]) -> Callable[[str], str]:
-    """How the whole numbers of a column are days; if some cannot be they are milliseconds, as in any cast."""
+    """Return a function that inserts date separators into a column's digit-only strings.
+
+    If the column's numbers cannot be dates, the function leaves them unchanged, and a cast reads them as milliseconds.
+    """
     numbers = [number for text in texts if (number := text.strip()).isdigit()]
     days = [number for number in numbers if number not in _NO_DAYS]
     if numbers and all(map(_is_number, numbers)):
@@ -127,6 +143,7 @@ def _expander(texts: Collection[str]) -> Callable[[str], str]:
 
 
 def _spelled(text: str, date_order: str | None) -> str:
+    """Rewrite one date or timestamp string as ISO 8601, or return it unchanged if it is unrecognized or ambiguous."""
     match = _TEXT.fullmatch(text)
     if match is None:
         return _of_iso(text)
@@ -149,7 +166,7 @@ def _spelled(text: str, date_order: str | None) -> str:
 
 
 def _time_of(match: re.Match[str]) -> str | None:
-    """The time of day behind a day, None if there is no such time."""
+    """Return the time of day of a matched timestamp in ISO form, "" if it has none, or None if the time is invalid."""
     if match["time"] is None:
         return ""
     hour = int(match["hour"])
@@ -168,7 +185,10 @@ def _time_of(match: re.Match[str]) -> str | None:
 
 
 def _of_iso(text: str) -> str:
-    """A text in one of the less usual ways of ISO 8601."""
+    """Rewrite a less common ISO 8601 form (compact, or a week date) in the usual form.
+
+    Return other strings unchanged.
+    """
     if _ISO.fullmatch(text) is None or text.isdigit():
         return text
     try:

@@ -1,8 +1,8 @@
-"""The bytes of a text file as UTF-8, whatever encoding the file has.
+"""Converts the bytes of a text file from its encoding to UTF-8.
 
-In: pieces of a file. Out: pieces of UTF-8. A byte-order mark says what the file is written in (Unicode Standard, 23.8) and
-wins against the option ``encoding``; without either it is UTF-8, which is passed on as it is. Bytes that an encoding does not
-have are passed on as bytes that are no UTF-8, so that only the lines that hold them fail: :func:`unreadable` says why.
+A byte-order mark determines the encoding (Unicode Standard, 23.8) and overrides the ``encoding`` option. Without
+either, the file is taken as UTF-8 and passed through. Bytes that are invalid in the encoding are passed on as invalid
+UTF-8, so that only the lines containing them fail; `invalid_character_error` builds their error.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import pyarrow as pa
 from cratepy.errors import BadCopyFileFormat, CrateError, NotUtf8, SQLParseError
 from cratepy.records import dataclass
 
-#: The longer marks first: that of UTF-32 begins like that of UTF-16.
+#: Longer byte-order marks come first, because that of UTF-32 begins like that of UTF-16.
 _MARKS: Final = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -28,13 +28,13 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 ENDS_TOO_EARLY: Final = "the file ends too early"
-#: Names that mean more than their codec here. Files called Latin-1 are windows-1252 where the two differ, and so on, as the
-#: Encoding Standard has it: control characters stand in no such file, the euro sign and curved quotes do.
+#: Codecs that are replaced by a superset, as in the Encoding Standard. For example, files labelled Latin-1 are read as
+#: windows-1252, because they contain euro signs and curly quotes rather than control characters.
 _MEANT: Final = {
     "ascii": "utf-8", "utf-8-sig": "utf-8", "utf-16": "utf-16-le", "utf-32": "utf-32-le", "iso8859-1": "cp1252",
     "iso8859-9": "cp1254", "gb2312": "gb18030", "gbk": "gb18030", "shift_jis": "cp932", "euc_kr": "cp949",
 }  # fmt: skip
-#: Codecs that write text in other text.
+#: Python codecs that map text to other text and are not file encodings.
 _NO_ENCODINGS: Final = frozenset({"idna", "punycode", "undefined", "unicode-escape", "raw-unicode-escape", "utf-7"})
 _DECODED_BYTES: Final = 64 * 1024
 _ESCAPED: Final = re.compile("[\udc80-\udcff]")
@@ -43,14 +43,14 @@ _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 @dataclass(frozen=True, slots=True)
 class Encoding:
-    """What a file is written in: Python's name of the codec, and the bytes of its mark."""
+    """The encoding of a file: Python's codec name, and the length of its byte-order mark."""
 
     name: str = "utf-8"
     mark_bytes: int = 0
 
 
 def codec_name(name: str) -> str:
-    """The codec for a value of the option ``encoding``. Raises SQLParseError if there is none."""
+    """Return the Python codec name for a value of the ``encoding`` option. Raises SQLParseError if there is none."""
     try:
         # PostgreSQL writes WIN1252.
         codec = codecs.lookup(re.sub(r"^win(?=\d)", "cp", name.strip().lower())).name
@@ -65,7 +65,11 @@ def codec_name(name: str) -> str:
 
 
 def encoding_of(start: bytes, chosen: str | None) -> Encoding:
-    """The encoding of a file with these first bytes. Raises BadCopyFileFormat if it must be said."""
+    """Return a file's encoding from the byte-order mark in its first bytes, or else from the option ``chosen``, or else
+    UTF-8.
+
+    Raises BadCopyFileFormat if the file looks like UTF-16 and has neither a mark nor the option.
+    """
     for mark, name in _MARKS:
         if start.startswith(mark):
             return Encoding(name, len(mark))
@@ -79,9 +83,12 @@ def encoding_of(start: bytes, chosen: str | None) -> Encoding:
 
 
 def as_utf8(pieces: Iterable[bytes], encoding: Encoding) -> Iterator[bytes]:
-    """The text without its mark. Raises BadCopyFileFormat if the last character is cut."""
+    """Yield the pieces converted to UTF-8, without the byte-order mark.
+
+    Raises BadCopyFileFormat if the last character is cut off.
+    """
     mark_bytes = encoding.mark_bytes
-    # Half a surrogate pair is no text, but two bytes of UTF-16 all the same.
+    # A lone surrogate is not valid text, but it still occupies two bytes of UTF-16.
     errors = "surrogatepass" if encoding.name.startswith("utf-") else "surrogateescape"
     decoder = None if encoding.name == "utf-8" else codecs.getincrementaldecoder(encoding.name)(errors)
     for piece in pieces:
@@ -89,7 +96,7 @@ def as_utf8(pieces: Iterable[bytes], encoding: Encoding) -> Iterator[bytes]:
         if decoder is None:
             yield text
             continue
-        # A little at a time, because other threads wait meanwhile.
+        # Decode in small steps, because decoding holds the GIL.
         for start in range(0, len(text), _DECODED_BYTES):
             yield _decoded(decoder, text[start : start + _DECODED_BYTES], encoding)
     if decoder is not None:
@@ -104,17 +111,17 @@ def _decoded(decoder: codecs.IncrementalDecoder, data: bytes, encoding: Encoding
 
 
 def shown(encoding: Encoding) -> str:
-    """The name as people write it."""
+    """Return the conventional spelling of an encoding's name, for messages."""
     return encoding.name.replace("cp12", "windows-12").replace("utf", "UTF")
 
 
 def as_text(data: bytes) -> str:
-    """A chunk as text; bytes that are no UTF-8 become lone surrogates, which :func:`unreadable` finds."""
+    """Decode a UTF-8 chunk, turning invalid bytes into lone surrogates that `invalid_character_error` can locate."""
     return data.decode("utf-8", "surrogateescape")
 
 
 def line_ends(text: str | bytes) -> int:
-    """How many lines end in the text, by the rules of Unix, Windows and the old Mac."""
+    """Return the number of line endings (LF, CRLF or CR) in the text."""
     if isinstance(text, str):
         return text.count("\n") + (text.count("\r") - text.count("\r\n") if "\r" in text else 0)
     octets = np.frombuffer(text, dtype=np.uint8)
@@ -123,7 +130,7 @@ def line_ends(text: str | bytes) -> int:
 
 
 def count_pairs(data: bytes, pair: bytes) -> int:
-    """``data.count(pair)`` for two different bytes, five times as fast and without holding up other threads."""
+    """Return ``data.count(pair)`` for a pair of two different bytes, five times faster and without holding the GIL."""
     number = int.from_bytes(pair, "little")
     even = np.frombuffer(data, dtype="<u2", count=len(data) // 2)
     odd = np.frombuffer(data, dtype="<u2", count=(len(data) - 1) // 2, offset=1) if len(data) > 2 else even[:0]
@@ -131,7 +138,7 @@ def count_pairs(data: bytes, pair: bytes) -> int:
 
 
 def is_utf8(data: bytes) -> bool:
-    """Whether a chunk is text. Arrow looks without holding up other threads."""
+    """Return True if the bytes are valid UTF-8. Arrow validates them without holding the GIL."""
     if data.isascii():
         return True
     offsets = pa.py_buffer(array("i", [0, len(data)]))
@@ -143,21 +150,24 @@ def is_utf8(data: bytes) -> bool:
 
 
 def is_readable(text: str) -> bool:
-    """Whether all of a text by :func:`as_text` was text in the file."""
+    """Return True if a string from `decode_leniently` has no lone surrogates, meaning that all its bytes were valid."""
     return text.isascii() or _SURROGATE.search(text) is None
 
 
 def unreadable(text: str, line: int, encoding: Encoding) -> CrateError:
-    """What the first character is that is none, in a text by :func:`as_text` that begins with this line of the file."""
+    """Return an error that locates the first invalid character in a string from `decode_leniently`.
+
+    ``line`` is the line number in the file at which the string begins.
+    """
     found = _SURROGATE.search(text)
-    assert found is not None, "the text is readable"
+    assert found is not None, "the text has no invalid character"
     place = found.start()
     start = max(text.rfind("\n", 0, place), text.rfind("\r", 0, place)) + 1
     line += line_ends(text[:start])
     if encoding.name != "utf-8":
         return NotUtf8(f"Character {place - start + 1} of line {line} is not {shown(encoding)}")
     byte = len(text[start:place].encode("utf-8", "surrogateescape")) + 1 + (encoding.mark_bytes if line == 1 else 0)
-    # Where windows-1252 has quotes, dashes and the euro sign, Latin-1 has nothing but control characters.
+    # Where windows-1252 has quotes, dashes and the euro sign, Latin-1 has only control characters.
     likely = "windows-1252" if any(escaped < "\udca0" for escaped in _ESCAPED.findall(text, place)) else "latin1"
     return NotUtf8(
         f"Byte {byte} of line {line} (0x{ord(found.group()) - 0xDC00:02X}) is not UTF-8; say encoding = '{likely}', or which one it is"

@@ -1,7 +1,7 @@
-"""Applies the rule that a guessed type never changes a value to the columns of a file.
+"""Enforces, for the columns of a file, the rule that an inferred type never changes a value.
 
-The rule itself is :func:`~cratepy.functions.exact_values.keep_value`, which takes one value. This module first asks of
-a whole column whether any value is in doubt, so that the values of a clean file are never looked at one by one.
+The rule itself is :func:`~cratepy.functions.exact_values.keep_value`, which checks one value. This module first checks
+whether any value of a whole column could be affected, so that a clean file is never examined value by value.
 """
 
 from __future__ import annotations
@@ -37,28 +37,31 @@ from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, spell_non_finite
 from cratepy.model.schema import ColumnDefinition, Keys
 from cratepy.model.types import DOUBLE, REAL, DataType, innermost
 
-#: Codes and telephone numbers that Arrow would take for numbers: ``007``, ``0x1F``, ``+4930123``.
+#: Identifiers and telephone numbers that Arrow would parse as numbers: ``007``, ``0x1F``, ``+4930123``.
 _CODE: Final = r"^\+[^.]*$|^[+-]?0[^.eE]"
 _NON_FINITE: Final = frozenset({"nan", "inf", "-inf", "infinity", "-infinity"})
 _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
 _USUAL_VALUES: Final[dict[str, type]] = {"text": str, "boolean": bool, "bigint": int, "double precision": float}
 
 
-# --- texts -----------------------------------------------------------------------------------------------------------
+# --- strings ---------------------------------------------------------------------------------------------------------
 
 
 def cast_unchanged(texts: pa.Array, data_type: DataType) -> pa.Array | None:
-    """Cast a column of texts with Arrow. Return None if that fails, or if it may have changed a value."""
+    """Cast a string array with Arrow. Return None if the cast fails or may have changed a value."""
     stored = text_column(texts, data_type)
     if stored is None or data_type == REAL:
         return None
     if data_type.is_timestamp:
-        # Arrow itself refuses an offset that the type would drop, and digits below the millisecond.
+        # Arrow itself rejects an offset that the type would drop, and precision finer than milliseconds.
         return None if is_number(texts) else stored
     return None if _has_codes(texts) or (data_type == DOUBLE and loses_digits(texts, stored)) else stored
 
 
 def _has_codes(numbers: pa.Array) -> bool:
+    """Return True if some numeric string is really an identifier, with a leading zero or plus sign that a number would
+    lose.
+    """
     offsets, data = text_buffers(numbers)
     if not len(data):
         return False
@@ -73,9 +76,9 @@ def _has_codes(numbers: pa.Array) -> bool:
 
 
 def keep_text(text: str, data_type: DataType, *, may_widen: bool) -> Any:
-    """Return the value of a cell that is spelled as SQL spells it. Raise ValueChanged if the type would change it.
+    """Convert a normalized cell to a value of an inferred type. Raise ValueChanged if the type would change it.
 
-    With ``may_widen`` a fraction for an integer column is returned as a float, for which the writer widens the column.
+    With ``may_widen``, a fraction for an integer column is returned as a float, and the writer then widens the column.
     """
     value: Any = read_text(text.removeprefix("+") if "." in text else text, data_type)
     if data_type.is_numeric and text.lower() in _NON_FINITE:
@@ -95,7 +98,9 @@ def keep_text(text: str, data_type: DataType, *, may_widen: bool) -> Any:
 
 
 def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: TableLayout) -> None:
-    """Give guessed columns the file's own values back where Arrow's cast may have changed one without an error."""
+    """Restore the Parquet file's original values in inferred columns where Arrow's cast may have
+    silently changed one.
+    """
     for place, name in enumerate(parsed.targets):
         column = layout.find(name)
         if column is None or not column.is_guessed or name not in batch.schema.names:
@@ -114,16 +119,19 @@ def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: Table
 
 
 def _is_checked_cast(source: DataType, target: DataType) -> bool:
+    """Return True if Arrow's cast between the types either preserves a value or raises an error."""
     if source.kind == target.kind or (target.is_timestamp and (source.is_timestamp or source.kind == "date")):
         return True
     return (source.is_integer and target.is_numeric) or (source == REAL and target == DOUBLE)
 
 
 def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is_csv: bool, spells: bool) -> None:
-    """Fit the raw values of a query's column to its guessed type, and fail the rows whose values it would change.
+    """Fit the raw values of one column of a file scan to its inferred type, and fail the rows whose values it would
+    change.
 
-    Times, and the numbers and booleans of CSV, are still texts afterwards; ``cells`` reads them. A writer does this
-    step itself, because it can widen the type. With ``spells`` a text takes any value, as JSON spells it.
+    Timestamps, and the numbers and booleans of CSV, remain strings for `convert_strings`. COPY FROM does not use this:
+    its writer does the same step and can widen the type. With ``stringifies``, a text column accepts any value in its
+    JSON form.
     """
     values, data_type = parsed.columns[place], column.type
     is_time = data_type.is_timestamp or data_type.kind == "date"
@@ -153,7 +161,7 @@ def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is
 
 
 def _decode_cell(text: str | None, data_type: DataType) -> Any:
-    """Return the array or object in a cell of CSV, which is written as JSON or as PostgreSQL writes arrays."""
+    """Parse the array or object in a CSV cell, which is written in JSON or in PostgreSQL's array syntax."""
     if text is None:
         return None
     with contextlib.suppress(msgspec.DecodeError, RecursionError):
@@ -163,7 +171,10 @@ def _decode_cell(text: str | None, data_type: DataType) -> Any:
 
 
 def _holds_all(values: list[Any], data_type: DataType) -> bool:
-    """Tell whether the type surely holds all of these raw values as they are."""
+    """Return True if the type certainly holds all of these raw values unchanged.
+
+    False means they must be checked one by one.
+    """
     kinds = set(map(type, values)) - {type(None)}
     if kinds <= {_USUAL_VALUES.get(data_type.kind)}:
         return True
@@ -178,7 +189,10 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
 
 
 def _keep(value: Any, data_type: DataType, name: str, keys: Keys, *, spells: bool) -> Any:
-    """Return a raw value as the type holds it. Raise ConversionError if the type would change it."""
+    """Convert a raw value, including nested ones, to an inferred type.
+
+    Raise ConversionError if the type would change it.
+    """
     if value is None or data_type.kind == "undefined":
         return value
     if data_type.kind == "text" and spells:

@@ -1,7 +1,7 @@
-"""Reads the names of the columns from the header of a CSV file.
+"""Reads the column names from the header of a CSV file.
 
-Blank lines above the header are skipped, and so are the rows of nothing but delimiters that spreadsheets write. A
-name that is repeated gets a number, so that one column is never read in place of another.
+Blank lines above the header are skipped, as are the delimiter-only rows that spreadsheets write. A repeated name gets a
+numeric suffix, so that one column is never read in place of another.
 """
 
 from __future__ import annotations
@@ -17,36 +17,37 @@ from cratepy.execution.files.encodings import Encoding, as_text, is_readable, li
 from cratepy.execution.files.records import Record, behind_lines, has_no_value, last_line_end, records
 from cratepy.records import dataclass
 
-#: Bytes in which the header is looked for, unless it is longer; and records below it that are looked at.
+#: The size of the sample in which the header is normally found, and the number of records below it that are examined.
 HEADER_BYTES: Final = 64 * 1024
 _RECORDS_BELOW: Final = 10
-#: The longest header: the longest name for each column that a file may have.
+#: The maximum size of a header: the maximum number of columns, each with a name of maximum length.
 _LONG_HEADER_BYTES: Final = limits.FILE_COLUMNS_MAX * (limits.IDENTIFIER_BYTES_MAX + 3)
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """What is above the rows of a CSV file."""
+    """The header of a CSV file, with its delimiter and the notices from detecting it."""
 
     delimiter: str
-    #: Columns by their places, "" for one without a name. Empty if the file has no header: the table's columns in order.
+    #: The column names in order, with "" for an unnamed column. Empty if the file has no header, in which case the
+    #: table's columns are used in order.
     names: tuple[str, ...] = ()
-    #: The line it stands in, from 1.
+    #: The header's line number, counted from 1.
     line: int = 0
-    #: The first rows below it, for the message that asks whether one of them is the header.
+    #: The first rows below the header, kept so that an error message can suggest one of them as the real header.
     below: tuple[Record, ...] = ()
-    #: The names that were given to repeated columns, each with the name that the file has.
+    #: Pairs of the new name given to a repeated column and its name in the file.
     renamed: tuple[tuple[str, str], ...] = ()
-    #: What was guessed about the file, for the client.
+    #: Notices for the client about what was guessed.
     notices: tuple[str, ...] = ()
 
 
 def read_header(
     data: bytes, first_line: int, delimiter: str, encoding: Encoding, *, has_header: bool
 ) -> tuple[Header | None, int]:
-    """Return the header in the first lines of a file, or None if they are blank, and how many lines it takes.
+    """Parse the header from the first lines of a CSV file, and return it with the number of lines consumed.
 
-    Raises BadCopyFileFormat.
+    The header is None if all the lines are blank. Raises BadCopyFileFormat.
     """
     if not has_header:
         return Header(delimiter), 0
@@ -73,7 +74,10 @@ def read_header(
 
 
 def number_repeated_names(names: Sequence[str]) -> tuple[str, ...]:
-    """Return distinct names: the second ``name`` becomes ``name_2``, the third ``name_3``. Empty names stay."""
+    """Make names distinct by numbering repetitions: the second ``name`` becomes ``name_2``, the third ``name_3``.
+
+    Empty names are left unchanged.
+    """
     taken, counts, distinct = set(names), Counter[str](), []
     for name in names:
         counts[name] += 1
@@ -89,7 +93,7 @@ def number_repeated_names(names: Sequence[str]) -> tuple[str, ...]:
 def _names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
     names = tuple(name.strip() for name in record.cells)
     if below and has_no_value(below[0].cells[len(names) :]):
-        # The rows end in a delimiter, the header does not.
+        # The rows end with a delimiter but the header does not.
         names += ("",) * (len(below[0].cells) - len(names))
     if len(names) > HEADER_BYTES or sum(map(bool, names)) > limits.FILE_COLUMNS_MAX:
         raise BadCopyFileFormat(f"line {record.line}, the header, has more than {limits.FILE_COLUMNS_MAX} columns")
@@ -97,7 +101,10 @@ def _names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
 
 
 def table_names(names: Sequence[str], known: Collection[str]) -> tuple[str, ...]:
-    """The names of a header as the table has them. Capitals make no other name, unless the file or the table has both."""
+    """Map header names to the table's column names, ignoring case.
+
+    A name is left as it is if the file or the table has several names that differ only in case.
+    """
     by_letters: dict[str, list[str]] = {}
     for name in known:
         by_letters.setdefault(name.lower(), []).append(name)
@@ -120,7 +127,7 @@ def unknown_name_error(name: str, header: Header, known: Collection[str]) -> Cra
 
 
 def _unknown_name(name: str, header: Header, known: Collection[str]) -> str:
-    """The message for a name of the header that is no column of the table, and what may be done about it."""
+    """Return the error message for a header name that is not a column of the table, with advice on how to fix it."""
     message = f"Column {name} unknown"
     if not header.line:
         return message
@@ -132,5 +139,6 @@ def _unknown_name(name: str, header: Header, known: Collection[str]) -> str:
 
 
 def _names_only(cells: Sequence[str], known: Collection[str]) -> bool:
+    """Return True if the non-blank cells of a row are all names of the table's columns, and there is at least one."""
     names = table_names([cell.strip() for cell in cells if cell.strip()], known)
     return bool(names) and all(name in known for name in names)

@@ -1,4 +1,4 @@
-"""Looks at files to find their format, their header, their columns and types. For a worker thread."""
+"""Infers the format, header, columns and types of files. This blocks, so call it on a worker thread."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ from cratepy.model.types import (
 
 
 def describe(call: FileCall, outside: Outside) -> FileTable:
-    """Raises CrateErrors that name the file and the line."""
+    """Sample the files of a table function call and return their format, columns and types.
+
+    Raises CrateErrors that name the file and the line.
+    """
     options: dict[str, SettingValue] = {"empty_string_as_null": True, "auto_detect": True, **dict(call.options)}
     checked = copy_options(options, None)
     survey = _Survey(options, call.sample_rows)
@@ -80,14 +83,14 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
         survey.make_column(name, source, decision, given=given.get(name), earlier=earlier.get(name))
         for name, (source, decision) in zip(names, decisions.items(), strict=True)
     )
-    # A doubt does not matter if the statement has chosen between text and another type.
+    # The warning is irrelevant if the statement has itself chosen between text and another type.
     doubts = (
         f"column {column.name} {decision.doubt}"
         for column, decision in zip(columns, decisions.values(), strict=True)
         if decision.doubt and (column.type != TEXT if decision.type != TEXT else column.type == TEXT)
         if column.name not in given or decision.type != TEXT
     )
-    # JSON has a null of its own, so a guessed type takes none of its strings for one.
+    # JSON has its own null, so no string is treated as NULL in a column of an inferred type.
     nullable = (c for c in columns if c.type.kind != "text" and (options["format"] == "csv" or not c.is_guessed))
     typed = (survey.texts[c.source] for c in nullable if c.source in survey.texts)
     return FileTable(
@@ -102,7 +105,7 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
 
 
 class _Survey:
-    """What was seen of the files so far. It adds to ``options`` what they show."""
+    """Accumulates the columns and types seen in the files sampled so far."""
 
     def __init__(
         self,
@@ -118,7 +121,7 @@ class _Survey:
         self._rows_max = rows_max
         self._types: dict[str, DataType] = {}
         self._unnamed: set[str] = set()
-        #: By column of Parquet files: its types in the order of the files, and what its values have shown.
+        #: For each Parquet column: its Arrow types in the order of the files, and statistics of its values.
         self._arrow_types: dict[str, dict[pa.DataType, None]] = {}
         self._seen: dict[str, SeenValues] = {}
         self._first_uri = ""
@@ -129,6 +132,7 @@ class _Survey:
         self.is_partial = False
 
     def look_at(self, file: SourceFile) -> None:
+        """Add the schema and a sample of the rows of one file to the survey."""
         trio.from_thread.check_cancelled()
         if file.format == "parquet":
             with opened(file) as raw, parquet_file(file, raw) as parquet:
@@ -173,12 +177,16 @@ class _Survey:
                 self.stored_types.setdefault(name, set()).add(column_type(arrow_type))
 
     def _note_guesses(self, file: SourceFile, chunk: Chunk) -> None:
-        """Keep the notices of the first file. The scan reports those of the others, each with its name."""
+        """Keep the dialect notices of the first file.
+
+        The scan reports those of other files, each with its file name.
+        """
         self._first_uri = self._first_uri or file.uri
         if chunk.header is not None and file.uri == self._first_uri:
             self.notices += (notice for notice in chunk.header.notices if notice not in self.notices)
 
     def _csv(self, chunk: Chunk, wanted: int | None) -> int:
+        """Sample up to ``wanted`` rows of a CSV chunk, and return the number of rows in the chunk."""
         assert chunk.header is not None
         names, options = csv_names(chunk), copy_options(self._options, None)
         self._unnamed.update(set(names) - set(chunk.header.names or names))
@@ -194,6 +202,7 @@ class _Survey:
         return parsed.count
 
     def _json(self, chunk: Chunk, wanted: int | None) -> int:
+        """Sample up to ``wanted`` lines of a JSON chunk, and return the number of rows sampled."""
         rows = []
         data, ignores_errors = chunk.data, copy_options(self._options, None).ignore_errors
         keeps_digits = has_long_fractions(data)
@@ -211,16 +220,22 @@ class _Survey:
         return len(rows)
 
     def _note(self, name: str, kind: DataType) -> None:
+        """Merge a newly seen type into a column's type. Raises BadCopyFileFormat if there are too many columns."""
         self._types[name] = merge_types(self._types.get(name, UNDEFINED), kind)
         if len(self._types) > limits.FILE_COLUMNS_MAX:
             raise BadCopyFileFormat(f"it has more than {limits.FILE_COLUMNS_MAX} columns")
 
     def needs_digits(self) -> bool:
-        """Tell whether a column of JSON has numbers that only a NUMERIC holds."""
+        """Return True if a JSON column has numbers that need a NUMERIC, so that a second pass must
+        count their digits.
+        """
         return not self._arrow_types and any(map(needs_digits, self._types.values()))
 
     def decide(self) -> dict[str, Decision]:
-        """Decide each column, by its name in the files. Cells without a name and without a value are no column."""
+        """Return the inferred type and options of each column, keyed by its name in the files.
+
+        Columns that have neither a name nor any value are left out.
+        """
         self._note_parquet_types()
         return {
             name: self.texts[name].decide()
@@ -233,10 +248,13 @@ class _Survey:
     def make_column(
         self, name: str, source: str, decision: Decision, *, given: DataType | None, earlier: DataType | None
     ) -> FileColumn:
-        """Return a column of the type that was ``given``, or guessed from an ``earlier`` file, or else inferred."""
+        """Build a file column whose type is the ``given`` one, or else the one inferred from an ``earlier`` file, or
+        else the decision's.
+        """
         kind = given or decision.type
         if given is None and earlier is not None:
-            # One odd value makes the file's column text. The fractions beside it are not the values to complain of.
+            # A single odd value makes the file's column text. Errors should name that value, not the fractions next to
+            # it.
             has_fractions = kind == TEXT and source in self.texts and self.texts[source].has_fractions
             kind = widen_for(earlier, DOUBLE if has_fractions else kind)
         return FileColumn(
@@ -258,9 +276,9 @@ def _detect_format(beginning: str) -> str:
 def _path_columns(
     files: Sequence[SourceFile], options: CopyOptions, call: FileCall, content: Collection[str]
 ) -> Iterator[FileColumn]:
-    """Yield the columns for partition folders and the file's name. Those that no option asks for are hidden.
+    """Yield the virtual columns for partition folders and the file name. Those that no option requests are hidden.
 
-    ``content`` are the names of the files' own columns, which take precedence.
+    ``content`` has the names of the files' own columns, which take precedence.
     """
     given, taken = {one.name: one.type for one in call.types}, set(content)
     folders = infer_folder_types(files, options)
@@ -277,14 +295,17 @@ def _path_columns(
 
 
 def _has_no_strings(kind: DataType, decision: Decision) -> bool:
-    """Tell whether the file has only other values than strings and times at some path at which ``kind`` is text."""
+    """Return True if the file has numbers, booleans or objects at some path where ``kind`` has the type text."""
     texts = {keys for keys, part in types_by_keys(kind) if innermost(part) == TEXT}
     found = (innermost(part) for keys, part in types_by_keys(decision.type) if keys in texts)
     return any(part.is_numeric or part.kind in ("boolean", "object") for part in found)
 
 
 def _sql_names(sources: list[str], *, normalizes: bool) -> list[str]:
-    """Different names that columns of a table may have."""
+    """Convert a file's column names to valid, distinct SQL column names.
+
+    ``normalizes`` also lowercases and simplifies them.
+    """
     names: dict[str, None] = {}
     for number, source in enumerate(sources, 1):
         name = (

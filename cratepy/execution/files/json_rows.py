@@ -1,8 +1,8 @@
-"""Chunks of JSON files to columns of a table: a line an object.
+"""Parses chunks of JSON files, with one object per line, into table columns.
 
-In: a chunk of whole lines. Out: a :class:`~cratepy.execution.files.blocks.ParsedBlock`. Three ways, each ten times as fast as
-the next one: Arrow's reader with the columns' types; a decoder that knows the columns' names; line by line, so that errors have
-line numbers. ``json_splitting`` has already put each row of the file on a line of its own.
+There are three paths, each about ten times faster than the next: Arrow's reader with the column types, a msgspec
+decoder that knows the column names, and line-by-line parsing, which gives errors line numbers. ``json_splitting.py``
+has already put each row on its own line.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ _DECODER: Final = msgspec.json.Decoder()
 
 
 def json_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
-    """A decoder of objects that name no other columns than these; three times as fast as one for any object."""
+    """Build a decoder for objects that have only the ``wanted`` keys.
+
+    It is three times faster than a generic decoder.
+    """
     fields: list[tuple[str, Any, Any]] = [(f"f{i}", Any, msgspec.UNSET) for i in range(len(wanted))]
     names = {f"f{i}": name for i, name in enumerate(wanted)}
     row_type = msgspec.defstruct("JsonRow", fields, rename=names, forbid_unknown_fields=True, gc=False)
@@ -45,19 +48,22 @@ def json_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
 
 @dataclass(slots=True)
 class JsonMemory:
-    """How the rows of a file are parsed: by Arrow with these schemas, in the order to try, or by ``decoder``.
+    """The parser state for one JSON file: the Arrow schemas to try in order, and ``decoder`` as the fallback.
 
-    There are no schemas if a column needs a look at each value, or if it matters whether a row names a column.
+    There are no schemas if a column needs per-value conversion, or if an omitted key must be distinguished from NULL.
     """
 
     decoder: msgspec.json.Decoder[Any]
     schemas: list[pa.Schema]
-    #: Whether fractions with more digits than double precision holds have to be looked for.
+    #: True if chunks must be checked for fractions with more digits than double precision holds.
     keeps_digits: bool
 
 
 def json_memory(wanted: Sequence[str], layout: TableLayout, *, needs_absent: bool) -> JsonMemory:
-    """For a file with the wanted columns; ``needs_absent`` if some of them have defaults or are generated."""
+    """Create the parser state for a JSON file with the ``wanted`` columns.
+
+    Set ``needs_absent`` if some of them have defaults or are generated, so that omitted keys are tracked.
+    """
     types = [column.type for name in wanted if (column := layout.find(name)) is not None]
     schemas = []
     if not needs_absent and len(types) == len(wanted) and all(data_type.kind in PARSED_KINDS for data_type in types):
@@ -68,13 +74,16 @@ def json_memory(wanted: Sequence[str], layout: TableLayout, *, needs_absent: boo
 
 
 def _keeps_digits(column: ColumnDefinition) -> bool:
-    """Tell whether the column has a type that must not round a fraction. Any dynamic object can get one."""
+    """Return True if the column's type must not round fractions.
+
+    This includes dynamic objects, which may gain such a key.
+    """
     kinds = (innermost(kind) for _, kind in types_by_keys(column.type))
     return column.is_guessed or any(kind.kind == "numeric" or kind.policy == "dynamic" for kind in kinds)
 
 
 def _arrow_json(data: bytes, schema: pa.Schema) -> pa.Table | None:
-    """All rows by Arrow's reader, which holds no lock of Python; None if a row does not fit."""
+    """Parse all rows with Arrow's JSON reader, which releases the GIL. Return None if a row does not fit the schema."""
     try:
         return pajson.read_json(
             pa.BufferReader(data),
@@ -88,7 +97,7 @@ def _arrow_json(data: bytes, schema: pa.Schema) -> pa.Table | None:
 def parse_json(
     chunk: Chunk, wanted: Sequence[str], layout: TableLayout, memory: JsonMemory, *, unknown: UnknownNames
 ) -> ParsedBlock:
-    """A chunk of lines with one object each."""
+    """Parse a chunk with one JSON object per line into a `ParsedBlock`, using the fastest parser that accepts it."""
     data = chunk.data
     assert isinstance(data, bytes)
     if not is_utf8(data):
@@ -96,8 +105,8 @@ def parse_json(
     if memory.keeps_digits and has_long_fractions(data):
         return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     lines = line_ends(data)
-    # Each line has to begin an object: Arrow takes a null for a row, and ends the process if it is the first one.
-    # A chunk that needed no splitting has been checked for that.
+    # Each line must begin an object: Arrow treats a null as a row, and crashes the process if it is the first one. A
+    # chunk that needed no splitting has already been checked for this.
     begin_objects = chunk.row_lines is None or (data.startswith(b"{") and count_pairs(data, b"\n{") == lines - 1)
     for schema in memory.schemas if begin_objects else ():
         table = _arrow_json(data, schema)
@@ -109,7 +118,7 @@ def parse_json(
 
 
 def _may_have_rounded(table: pa.Table, layout: TableLayout) -> bool:
-    """Tell whether a guessed column of doubles has a value that may have been a long integer in the file."""
+    """Return True if an inferred double column has a value so large that it may be a rounded integer from the file."""
     doubles = (c.name for c in layout.columns if c.is_guessed and c.type == DOUBLE and c.name in table.schema.names)
     return any((pc.max(pc.abs(table.column(name))).as_py() or 0) >= EXACT_INTEGER_MAX for name in doubles)
 
@@ -124,13 +133,16 @@ def _parse_objects(
     *,
     unknown: UnknownNames,
 ) -> ParsedBlock:
-    """Each line an object that names wanted columns only; ``decoder`` is :func:`json_decoder` of them."""
+    """Parse a chunk with a decoder from `make_json_decoder`, which needs one object with only wanted keys on each line.
+
+    Any other chunk falls back to line-by-line parsing.
+    """
     try:
         rows = decoder.decode_lines(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     if len(rows) != lines:
-        # Blank lines: rows are not lines.
+        # There are blank lines, so rows do not correspond to lines.
         return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
     # One column at a time: thirty thousand tuples would keep the garbage collector busier than the parser.
     columns: list[list[Any] | pa.Array] = [list(map(attrgetter(f"f{i}"), rows)) for i in range(len(wanted))]
@@ -148,7 +160,7 @@ def _parse_objects(
 def _parse_any_json(
     data: bytes, wanted: Sequence[str], layout: TableLayout, chunk: Chunk, *, unknown: UnknownNames
 ) -> ParsedBlock:
-    """Line by line: some line is no object, or names other columns, or is blank."""
+    """Parse a JSON chunk line by line. This slow path handles blank lines, malformed rows and unknown keys."""
     errors: dict[int, CrateError] = {}
     rows: list[dict[str, Any]] = []
     lines: list[int] = []
@@ -191,7 +203,10 @@ def _parse_any_json(
 
 
 def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | None, keys: Keys) -> Any:
-    """Replace the Decimals in a value by what the casts of declared types take. Guessed and new keys keep theirs."""
+    """Replace the Decimals in a JSON value with the strings or floats that casts to the declared types accept.
+
+    Decimals under inferred or new keys are kept.
+    """
     if type(value) is Decimal:
         if data_type is None:
             return value if column.is_guessed else float(value)
@@ -210,9 +225,9 @@ def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | N
 
 
 def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
-    """Each object with its line, or why the line has none.
+    """Yield a line number and the parsed object, or an error, for each row of a JSON chunk.
 
-    With ``keeps_digits``, which is slower, a fraction that double precision would change is a Decimal.
+    With ``keeps_digits``, which is slower, fractions that double precision would change become Decimals.
     """
     decoder = EXACT_JSON if keeps_digits else _DECODER
     no_text: CrateError | None = None
@@ -238,7 +253,9 @@ def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[t
 
 
 def _objects_of(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
-    """Return the value of a line, or the values and errors of several objects that follow each other on it."""
+    """Return the JSON values on one line: a single value, or a value or an error for each of several consecutive
+    objects.
+    """
     try:
         return [_decode(line, decoder)]
     except msgspec.DecodeError:
@@ -255,7 +272,7 @@ def _objects_of(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
 
 
 def _decode(text: bytes, decoder: msgspec.json.Decoder[Any]) -> Any:
-    """The value of a text of JSON, in which numbers may be NaN and Infinity, as Python and Arrow have it."""
+    """Decode one JSON value, accepting NaN and Infinity as Python and Arrow do."""
     try:
         return decoder.decode(text)
     except msgspec.DecodeError:
@@ -264,5 +281,5 @@ def _decode(text: bytes, decoder: msgspec.json.Decoder[Any]) -> Any:
         try:
             return json.loads(text, parse_float=decoder.float_hook)
         except ValueError:
-            pass  # The first error says more.
+            pass  # The first error is more informative.
         raise

@@ -1,8 +1,8 @@
-"""Finds the rows of a JSON file wherever its lines break.
+"""Splits a JSON file into rows, regardless of where its lines break.
 
-The rows are the objects at the top level of the file, and the elements of the arrays there. They may be
-pretty-printed, follow each other on one line, or stand one on each line (JSON Lines). Only an incomplete row is held
-in memory. A malformed row costs its own lines, and reading goes on where the next row clearly begins.
+The rows are the top-level objects and the elements of top-level arrays. They may be pretty-printed, share a line, or be
+one per line (JSON Lines). Only the current incomplete row is held in memory. A malformed row loses only its own lines,
+and reading resumes where the next row clearly begins.
 """
 
 from __future__ import annotations
@@ -23,34 +23,35 @@ from cratepy.records import dataclass
 #: White space, the record separator of RFC 7464, Ctrl-Z, and the byte-order mark of a file that was appended.
 _SPACE: Final = re.compile(r"(?:[ \t\r\n\x1a\x1e]++|\xef\xbb\xbf)*+")
 _LINE_END: Final = re.compile(r"[\r\n]")
-#: An array of rows begins with an object or is empty, or its bracket ends the line. ``[INFO] started`` is none.
+#: An array of rows starts with an object, is empty, or has its bracket at the end of a line. ``[INFO] started`` does
+#: not match.
 _ROW_ARRAY: Final = re.compile(r"\[[ \t\[]*+(?:[{\]\r\n]|(\Z))")
-#: What may follow a row on its line. The group matches if the text ends too early to tell.
+#: The text that may follow a row on its line. The group matches if the text ends too early to decide.
 _AFTER_ROW: Final = re.compile(r"[ \t\x1a\x1e]*+(?:\xef\xbb\xbf)?(?:,[ \t]*+)?(?:[\r\n{]|((?:\xef\xbb?)?\Z))")
 _AFTER_ELEMENT: Final = re.compile(r"[ \t]*+(?:[\r\n{,\]]|(\Z))")
 _OPENS_ALONE: Final = re.compile(r"\{[ \t]*+[\r\n]")
-#: A line at which reading may go on after a malformed row, with the character that ends the line before it.
+#: A line at which reading may resume after a malformed row, with the last character of the preceding line.
 _RESUMPTION: Final = re.compile(r"([^\r\n \t])[ \t]*+[\r\n](?:[ \t]*+[\r\n])*+([ \t]*+)(?=[{\[\]])")
 _NOT_JSON: Final = "JSON parser error: JSON has no comments or Markdown backticks; ignore_errors skips such lines"
 #: Only the end of a value is wanted, so numbers are not converted.
 _DECODER: Final = json.JSONDecoder(parse_float=len, parse_int=len)
 _RAW_DECODER: Final = msgspec.json.Decoder(msgspec.Raw)
 _WINDOW_CHARACTERS_MIN: Final = 1024
-#: The decoder reports a cut literal or escape sequence at its start, at most so far before the end.
+#: The decoder reports a truncated literal or escape sequence at its start, at most this many characters before the end.
 _CUT_TOKEN_CHARACTERS: Final = 16
 
 
 @dataclass(slots=True)
 class JsonRows:
-    """Rows without line breaks, and the line of the file in which each begins."""
+    """JSON rows with their line breaks removed, and the line of the file on which each begins."""
 
     texts: list[str] = field(default_factory=list)
     lines: list[int] = field(default_factory=list)
-    #: Why a row is malformed, by its index, if its text alone would not tell.
+    #: The error messages of malformed rows, by row index, where the row's text alone would not explain the error.
     faults: dict[int, str] = field(default_factory=dict)
-    #: The number of bytes that the rows took.
+    #: The number of input bytes consumed.
     end: int = 0
-    #: Why the remainder of the file cannot be read.
+    #: The error that prevents reading the rest of the file, if any.
     failure: BadCopyFileFormat | None = None
 
     def join(self) -> bytes:
@@ -59,7 +60,7 @@ class JsonRows:
 
 
 class _Incomplete(Exception):
-    """More of the file is needed."""
+    """Raised internally when more of the file is needed to continue."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +70,10 @@ class _Fault:
 
 
 class JsonSplitter:
-    """Splits one file. Each call is given the text from where the call before it stopped."""
+    """Splits one JSON file into rows incrementally.
+
+    Each call receives the text from where the previous call stopped.
+    """
 
     def __init__(self) -> None:
         self._open_arrays = 0
@@ -84,9 +88,10 @@ class JsonSplitter:
         return self._open_arrays > 0
 
     def find_json_lines_end(self, data: bytes, *, is_last: bool) -> int:
-        """Return the end of the text's JSON Lines, which need no splitting; 0 if the text is anything else.
+        """Return the length of the prefix of ``data`` that is already JSON Lines and needs no splitting, or 0 if there
+        is none.
 
-        In valid JSON an opening brace follows a closing one only at the top level.
+        This relies on the fact that in valid JSON an opening brace follows a closing one only at the top level.
         """
         if self._open_arrays or self._indent or not data.startswith(b"{"):
             return 0
@@ -106,7 +111,7 @@ class JsonSplitter:
         return 0 if has_lone_cr else end
 
     def split(self, data: bytes, first_line: int, *, is_last: bool) -> JsonRows:
-        """Return the rows that are complete in ``data``. The last text of a file has to end with a line end."""
+        """Return the rows that are complete in ``data``. The last piece of a file must end with a line ending."""
         # Latin-1 has one character for each byte, so the bytes of UTF-8 pass unchanged.
         text, rows, line = data.decode("latin-1"), JsonRows(), first_line
         may_be_listed = True
@@ -139,9 +144,9 @@ class JsonSplitter:
         return rows
 
     def _skip_space(self, text: str, place: int) -> int:
-        """Return the place of the next token. Keeps track of the indentation of its line."""
+        """Return the offset of the next token, and record the indentation of its line."""
         match = _SPACE.match(text, place)
-        assert match is not None, "no space is a match"
+        assert match is not None, "the pattern also matches the empty string"
         space = match.group()
         last_break = max(space.rfind("\n"), space.rfind("\r"))
         if last_break >= 0 or self._begins_line:
@@ -149,7 +154,9 @@ class JsonSplitter:
         return match.end()
 
     def _take_punctuation(self, text: str, place: int, *, is_last: bool) -> bool:
-        """Return True if the character is a comma between rows or a bracket around them."""
+        """Return True if the character at ``offset`` is a comma between rows or a bracket around them, and update the
+        nesting state.
+        """
         character = text[place]
         if character == ",":
             self._has_commas = True
@@ -166,7 +173,7 @@ class JsonSplitter:
         return False
 
     def _take_row(self, text: str, place: int, line: int, rows: JsonRows, *, is_last: bool) -> int:
-        """Add the row that begins at ``place``, well-formed or not, and return its end."""
+        """Append the row that begins at ``offset`` to ``rows``, even if it is malformed, and return its end offset."""
         is_object = text[place] == "{"
         end = self._decode(text, place, is_last=is_last) if is_object or self._open_arrays else _Fault("", place)
         if isinstance(end, int):
@@ -196,9 +203,9 @@ class JsonSplitter:
         return end
 
     def _decode(self, text: str, place: int, *, is_last: bool) -> int | _Fault:
-        """Return the end of the value that begins at ``place``, or what is wrong with it.
+        """Return the end offset of the JSON value that begins at ``offset``, or the syntax error in it.
 
-        The decoder gets a window of the text, because the cost of an error grows with the text that it was given.
+        The decoder gets only a window of the text, because the cost of an error grows with the size of its input.
         """
         size = self._window
         while True:
@@ -223,7 +230,9 @@ class JsonSplitter:
             size *= 4
 
     def _find_resumption(self, text: str, place: int, *, is_last: bool) -> int:
-        """Return where the malformed object at ``place`` ends. An object nested in it must not be taken for a row."""
+        """Return the end offset of the malformed object at ``offset``, without mistaking an object nested in it for the
+        next row.
+        """
         is_pretty = _OPENS_ALONE.match(text, place) is not None
         while found := _RESUMPTION.search(text, place):
             place = found.end()
@@ -248,21 +257,24 @@ class JsonSplitter:
         return len(text)
 
     def _is_nested(self, text: str, place: int, *, is_last: bool) -> bool:
-        """Return True if a comma or a closing bracket follows the object at ``place``."""
+        """Return True if the object at ``offset`` is nested in another value, because a comma or a closing bracket
+        follows it.
+        """
         end = self._decode(text, place, is_last=is_last)
         if isinstance(end, _Fault):
             return False
         match = _SPACE.match(text, end)
-        assert match is not None, "no space is a match"
+        assert match is not None, "the pattern also matches the empty string"
         if match.end() == len(text) and not is_last:
             raise _Incomplete
         return text.startswith((",", "]", "}"), match.end())
 
 
 def _find_listed_lines(text: str, place: int) -> tuple[int, list[str]] | None:
-    """Return the end and the texts of array elements that each take one line, if all up to the last such line do.
+    """Return the end offset and the texts of a run of array elements written one per line, or None if the layout
+    differs.
 
-    Many programs write arrays this way, and checking them in one call is much faster than one by one.
+    Many programs write arrays this way, and validating them in one call is much faster than one by one.
     """
     end = max(text.rfind("},\n", place), text.rfind("},\r\n", place)) + 1
     if end <= place:

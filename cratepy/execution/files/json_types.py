@@ -1,4 +1,4 @@
-"""Infers the types of JSON values, and merges the types that several chunks or files have shown."""
+"""Infers the types of JSON values, and merges the types inferred from different chunks or files."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ from cratepy.model.types import (
 )
 
 _ANY_OBJECT: Final = object_of((), "ignored")
-#: A bigint with values that double precision does not hold. This type, and NUMERIC without a precision, which stands
-#: for numbers whose digits have to be counted, exist only until :func:`close_type` replaces them.
+#: A bigint with values that double precision cannot hold. This type, and NUMERIC without a precision (for numbers whose
+#: digits must be counted), are provisional: `finalize_type` replaces them.
 _LARGE_BIGINT: Final = DataType("bigint", policy="large")
 
 
 def group_by_key(objects: Sequence[dict[str, Any]]) -> dict[str, list[Any]]:
-    """Return the values of each key, without NULLs."""
+    """Return a map from each key of the objects to its non-null values."""
     if len(set(map(len, objects))) == 1:
         # Most files have the same keys in every object.
         with contextlib.suppress(KeyError):
@@ -95,7 +95,7 @@ def _count_digits(value: int | float | Decimal) -> Digits:
 
 
 def merge_types(left: DataType, right: DataType) -> DataType:
-    """Return the type for the values of both. Text holds anything."""
+    """Return a type that holds the values of both types, falling back to text."""
     both = {left, right}
     if left == right or UNDEFINED in both:
         return right if left == UNDEFINED else left
@@ -119,13 +119,16 @@ def merge_types(left: DataType, right: DataType) -> DataType:
 
 
 def needs_digits(kind: DataType) -> bool:
-    """Tell whether the type has numbers, at any depth, whose digits must be counted before it can be closed."""
+    """Return True if the type contains, at any depth, a NUMERIC whose digits must be counted before `finalize_type`."""
     inner = innermost(kind)
     return inner == NUMERIC or any(needs_digits(field.type) for field in inner.fields)
 
 
 def close_type(kind: DataType, path: Keys, digits: dict[Keys, Digits]) -> DataType:
-    """Return the type that a column gets once all values have been seen. What only ever was NULL is text."""
+    """Replace the provisional parts of an inferred type once all values have been seen.
+
+    A column of only NULLs becomes text.
+    """
     if kind.element is not None:
         return array_of(close_type(kind.element, path, digits))
     coordinates = kind.field("coordinates") if kind.field("type") == TEXT else None
@@ -140,9 +143,9 @@ def close_type(kind: DataType, path: Keys, digits: dict[Keys, Digits]) -> DataTy
 
 
 def widen_for(stored: DataType, inferred: DataType) -> DataType:
-    """Return the type in which a file's values are read for a column whose type ``stored`` was guessed earlier.
+    """Return the type in which to read a file's values for a column whose type ``stored`` was inferred earlier.
 
-    Integers become double precision where the file has fractions, and objects get the file's new keys.
+    Integers become double precision if the file has fractions, and objects gain the file's new keys.
     """
     if stored.element is not None and inferred.element is not None:
         return array_of(widen_for(stored.element, inferred.element))

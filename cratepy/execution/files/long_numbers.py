@@ -1,7 +1,7 @@
-"""Finds the numbers in a file that have more digits than double precision holds.
+"""Detects numbers in a file that have more digits than double precision holds.
 
-:func:`~cratepy.functions.exact_values.keep_value` decides about each number. The functions here work on whole arrays,
-so that it is asked only about the few numbers that are in doubt.
+:func:`~cratepy.functions.exact_values.keep_value` decides for each number. The functions here filter whole arrays
+first, so that it is called only for the few doubtful numbers.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _EXPONENT_BYTES_MAX: Final = 4
 
 
 class Digits(NamedTuple):
-    """The most digits that some numbers have before the decimal point, and after it."""
+    """The maximum numbers of digits before and after the decimal point in a set of numbers."""
 
     whole: int = 0
     scale: int = 0
@@ -35,17 +35,20 @@ class Digits(NamedTuple):
         return Digits(max(self.whole, other.whole), max(self.scale, other.scale))
 
     def choose_type(self) -> DataType:
-        """Return the NUMERIC that holds all the numbers, or text if they are too long for it."""
+        """Return a NUMERIC type with room for these digits, or text if there are too many."""
         fits = self.whole + self.scale <= DECIMAL128_DIGITS_MAX
         return numeric(DECIMAL128_DIGITS_MAX, self.scale) if fits else TEXT
 
 
-#: Stands for numbers that no NUMERIC column is chosen for: NaN, infinities, and texts with an exponent.
+#: The digit count of numbers that never get a NUMERIC column: NaN, infinities, and strings with an exponent.
 UNBOUNDED: Final = Digits(DECIMAL128_DIGITS_MAX + 1, 0)
 
 
 def count_digits(texts: pa.Array) -> Digits:
-    """Count the digits of numbers that are written as SQL writes them. ``texts`` is not empty and has no NULL."""
+    """Return the maximum digits before and after the point in an array of SQL number strings.
+
+    ``texts`` must be non-empty and have no NULLs.
+    """
     offsets, data = text_buffers(texts)
     if _has_letters(offsets, data):
         return UNBOUNDED
@@ -55,7 +58,10 @@ def count_digits(texts: pa.Array) -> Digits:
 
 
 def loses_digits(texts: pa.Array, doubles: pa.Array | None = None) -> bool:
-    """Tell whether double precision would change one of these numbers. ``doubles`` is their cast, if it is known."""
+    """Return True if double precision would change one of these number strings.
+
+    ``doubles`` is their cast, if already computed.
+    """
     offsets, data = text_buffers(texts)
     is_doubtful = np.diff(offsets) > SAFE_DIGITS_MAX
     if _has_letters(offsets, data):
@@ -74,7 +80,7 @@ def loses_digits(texts: pa.Array, doubles: pa.Array | None = None) -> bool:
 
 
 def read_fraction(text: str) -> float | Decimal:
-    """Return a number as a float if that keeps its digits, and as a Decimal otherwise."""
+    """Parse a number as a float if that preserves its digits, and as a Decimal otherwise."""
     number = float(text)
     if repr(number) == text:
         return number
@@ -90,7 +96,7 @@ EXACT_JSON: Final = msgspec.json.Decoder(float_hook=read_fraction)
 
 
 def has_long_fractions(json: bytes) -> bool:
-    """Tell whether a JSON text may have a fraction that double precision would change. Its strings count, too."""
+    """Return True if JSON text may contain a fraction that double precision would change, even inside a string."""
     data = np.frombuffer(json, np.uint8)
     # The slash lies between the point and the digits. It does no harm, because the runs are matched below.
     is_digit = data - np.uint8(ord(".")) <= ord("9") - ord(".")
@@ -115,7 +121,9 @@ def has_long_fractions(json: bytes) -> bool:
 
 
 def text_buffers(texts: pa.Array) -> tuple[np.ndarray, np.ndarray]:
-    """Return the offsets of an array of ``pa.string()``, one more than it has values, and the bytes they point into."""
+    """Return the offsets buffer (one longer than the array) and the data buffer of a ``pa.string()`` array, as NumPy
+    arrays.
+    """
     _, offsets, data = texts.buffers()
     if not len(texts) or data is None:
         return np.zeros(len(texts) + 1, np.int32), np.zeros(0, np.uint8)

@@ -1,7 +1,7 @@
-"""Numbers as people and spreadsheets write them, as SQL has them.
+"""Normalizes the number notations of people and spreadsheets to SQL's, so that a cast accepts them.
 
-In: the texts of a column of numbers. Out: texts that a cast takes. Groups of thousands are read unasked if they can be nothing
-else: ``1 234``, ``1,234.5``; so are ``(5)`` and ``5-``, which are negative. With a comma alone a number may be one or the other; that takes the option ``decimal_separator``.
+Unambiguous thousands separators (``1 234``, ``1,234.5``) are accepted without an option, as are the negative forms
+``(5)`` and ``5-``. A lone comma is ambiguous and needs the option ``decimal_separator``.
 """
 
 from __future__ import annotations
@@ -10,27 +10,29 @@ import re
 from collections.abc import Callable, Collection
 from typing import Final
 
-#: Between groups of three digits, beside points and commas: blanks of all widths, and apostrophes.
+#: Thousands separators other than points and commas: spaces of all widths, and apostrophes.
 _SPACE: Final = "[ \u00a0\u2009\u202f'\u2019]"
 _SPACES: Final = re.compile(_SPACE)
 _SPACED: Final = re.compile(rf"[+-]?\d{{1,3}}(?:{_SPACE}\d{{3}})+(?:[.,]\d*)?")
 _POINTS: Final = re.compile(r"[+-]?\d{1,3}(?:\.\d{3})+(?:,\d*)?")
 _COMMAS: Final = re.compile(r"[+-]?\d{1,3}(?:,\d{3})+(?:\.\d*)?")
 _DECIMAL_COMMA: Final = re.compile(rf"[+-]?(?:\d+|\d{{1,3}}(?:(?:{_SPACE}|\.)\d{{3}})+)?,\d+")
-#: Negative numbers of accountants and of SAP.
+#: Negative numbers in accounting notation and in SAP's notation.
 _NEGATIVE: Final = re.compile(r"\(([\d.,].*)\)|([\d.,].*)-")
 _WHOLE: Final = re.compile(r"([+-]?\d+)\.0*")
 
 
 def number_speller(texts: Collection[str], separator: str | None, *, is_whole: bool) -> Callable[[str], str]:
-    """What makes SQL's numbers of the texts of a column; what it does not know stays as it is.
+    """Return a function that rewrites a column's number strings in SQL notation, leaving unrecognized strings
+    unchanged.
 
-    Where some of them have a decimal comma and nobody said so, ``1.200`` may be 1200: it stays, in quotes.
+    If some strings have a decimal comma and no ``separator`` was given, ``1.200`` is ambiguous. It is then put in
+    quotes so that the cast fails.
     """
     has_commas = separator is None and any(_DECIMAL_COMMA.fullmatch(text.strip()) for text in texts)
 
     def spell(text: str) -> str:
-        number = text.strip().replace("\u2212", "-")  # the minus sign of typesetters
+        number = text.strip().replace("\u2212", "-")  # the typographic minus sign
         negative = _NEGATIVE.fullmatch(number)
         if negative is not None:
             number = f"-{negative[1] or negative[2]}"
@@ -51,7 +53,7 @@ def number_speller(texts: Collection[str], separator: str | None, *, is_whole: b
 
 
 def number_hint(text: str) -> str:
-    """The option that would read a text that was not read, as the end of a message; "" if there is none."""
+    """Return a suffix for an error message that names the ``decimal_separator`` that would read the string, or ""."""
     text = text.strip()
     if not ("," in text and "." in text) and (_COMMAS.fullmatch(text) or _POINTS.fullmatch(text)):
         return ": it has a decimal comma or groups of thousands; say decimal_separator = ',' or '.'"
@@ -59,5 +61,5 @@ def number_hint(text: str) -> str:
 
 
 def _no_number(text: str) -> str:
-    """A text that no cast takes for a number."""
+    """Wrap a string in quotes so that no cast accepts it as a number."""
     return f"'{text}'"

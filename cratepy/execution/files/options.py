@@ -1,8 +1,8 @@
-"""The WITH options of a COPY FROM, checked.
+"""Validates the WITH options of COPY FROM and converts them to `CopyOptions`.
 
-In: names and values as the statement has them. Out: :class:`CopyOptions`. CrateDB's options keep their meaning; ``encoding``,
-``decimal_separator``, ``date_order`` and ``null_string`` are further ones, for files that cannot say themselves how they are written.
-Source: CrateDB docs, "COPY FROM"; ``date_order`` has the words of PostgreSQL's DateStyle.
+CrateDB's options keep their meaning (see the CrateDB docs, "COPY FROM"). ``encoding``, ``decimal_separator``,
+``date_order`` and ``null_string`` are extensions for properties that cannot be detected from a file. ``date_order``
+takes the values of PostgreSQL's DateStyle.
 """
 
 from __future__ import annotations
@@ -34,24 +34,24 @@ _NO_DELIMITERS: Final = frozenset('"\r\n')
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CopyOptions:
-    """WITH (…), checked; None is what each file shows by itself."""
+    """The validated options of COPY FROM or a file scan. None means that the value is detected from each file."""
 
     format: str | None = None
     is_gzip: bool | None = None
     delimiter: str | None = None
     has_header: bool = True
     skip_lines: int = 0
-    #: What a comment line begins with, and the escape character. An empty string says that the file has none.
+    #: The prefix of comment lines, and the escape character. An empty string means that the file has none.
     comment: str | None = None
     escape: str | None = None
-    #: Whether title lines are looked for, and the delimiter is chosen by the rows and not by the header alone.
+    #: Whether to detect title lines, and to choose the delimiter from the rows rather than from the header alone.
     auto_detect: bool = False
     #: Whether rows with errors are skipped and reported.
     ignore_errors: bool = False
     #: The column that gets the name of each row's file.
     filename_column: str | None = None
     hive_partitioning: bool | None = None
-    #: The names of the options that the statement has.
+    #: The names of the options that the statement sets explicitly.
     given: frozenset[str] = frozenset()
     #: Python's name of the codec.
     encoding: str | None = None
@@ -59,14 +59,14 @@ class CopyOptions:
     decimal_separator: str | None = None
     #: ``ymd``, ``dmy`` or ``mdy``
     date_order: str | None = None
-    #: The same two options by column, where the statement leaves them open and the column's own values show them.
+    #: Per-column values of those two options, inferred from the column's data where the statement does not set them.
     inferred_separators: Mapping[str, str] = field(default_factory=dict)
     inferred_orders: Mapping[str, str] = field(default_factory=dict)
-    #: What stands for NULL in CSV files.
+    #: The strings that mean NULL in CSV files.
     null_strings: tuple[str, ...] = ()
     #: Whether an empty cell is NULL unless it is quoted.
     unquoted_empty_as_null: bool = False
-    #: What stands for it, too, in columns that are no texts.
+    #: Further strings that mean NULL, but only in non-text columns.
     missing_words: tuple[str, ...] = ()
     bucket: Mapping[str, str] = field(default_factory=dict)
     #: Whether all nodes see the same files.
@@ -77,12 +77,15 @@ class CopyOptions:
     bulk_rows: int = limits.COPY_BULK_ROWS
 
     def separator_of(self, column: str) -> str | None:
-        """Return the decimal separator of a column, which is called as in the file."""
+        """Return the decimal separator for a column, given its name in the file, or None if it is unknown."""
         return self.inferred_separators.get(column, self.decimal_separator)
 
 
 def copy_options(options: Mapping[str, SettingValue], format: str | None) -> CopyOptions:
-    """The options of a statement. Raises SQLParseError for unknown names and bad values."""
+    """Validate a statement's options and return them as `CopyOptions`.
+
+    Raises SQLParseError for unknown names and bad values.
+    """
     for name in options:
         if name not in _OPTIONS:
             raise SQLParseError(f"Setting '{name}' is not supported")
@@ -128,7 +131,10 @@ def copy_options(options: Mapping[str, SettingValue], format: str | None) -> Cop
 
 
 def _delimiter(value: SettingValue) -> str | None:
-    """One character of ASCII; a tab may be written as ``\\t``, because SQL's texts have no escapes."""
+    """Validate the ``delimiter`` option, which must be one ASCII character.
+
+    A tab may be written as a backslash followed by ``t``, because SQL strings have no escapes.
+    """
     if value is None:
         return None
     delimiter = "\t" if value == "\\t" else str(value)
@@ -194,6 +200,10 @@ def _number(options: Mapping[str, SettingValue], name: str, default: int) -> int
 
 
 def _one_of(options: Mapping[str, SettingValue], name: str, *values: str) -> str | None:
+    """Return the lowercased value of an option, or None if it is not set.
+
+    Raises SQLParseError unless it is one of ``values``.
+    """
     value = options.get(name)
     if value is not None and str(value).lower() not in values:
         known = ", ".join(f"'{known}'" for known in values)

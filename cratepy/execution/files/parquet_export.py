@@ -1,7 +1,7 @@
-"""Chooses the types of an exported Parquet file, and converts batches to them.
+"""Chooses the column types of an exported Parquet file, and converts batches to them.
 
-By default a column has the Arrow type in which it is stored, so objects, uuid, bytea and time are strings. With
-``native_types`` they get Parquet's own types instead, which takes a look at each of their values.
+By default a column keeps its storage type, so objects, uuid, bytea and time are strings. With ``native_types`` they get
+Parquet's own types instead, which requires converting each value.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from cratepy.model.relations import OutputColumn
 from cratepy.model.types import JSON_TEXT_KINDS, TIMESTAMPTZ, DataType, innermost
 
 _UTC_TIMESTAMP: Final = pa.timestamp("ms", "UTC")
-#: By kind, what makes the value that Arrow takes for the native type from a SQL value.
+#: For each type kind, the function that converts a SQL value to the Python value that Arrow needs for the native type.
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
     "uuid": lambda value: UUID(value).bytes,
     "bytea": bytea_bytes,
@@ -48,7 +48,7 @@ class ParquetColumns:
         self.schema = pa.schema([(column.name, choose(column.type)) for column in columns])
 
     def convert(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """Return the first columns of a batch in the types of the file. Raises ConversionError."""
+        """Convert the exported columns, which come first in the batch, to the file's schema. Raises ConversionError."""
         arrays = []
         for column, array, field in zip(self._columns, batch.columns, self.schema, strict=False):
             if self._has_native_types and _needs_conversion(innermost(column.type)):
@@ -63,7 +63,11 @@ def _default_type(data_type: DataType) -> pa.DataType:
 
 
 def _native_type(data_type: DataType, *, is_storage: bool = False) -> pa.DataType:
-    """Return the native type. With ``is_storage`` it has no extension types, which Arrow cannot build from values."""
+    """Return the Arrow type that a SQL type is exported as with ``native_types``.
+
+    With ``is_storage``, extension types are replaced by their storage types, because Arrow cannot build them from
+    values.
+    """
     if data_type.element is not None:
         return pa.list_(_native_type(data_type.element, is_storage=is_storage))
     if _is_struct(data_type):
@@ -102,7 +106,10 @@ def _native_array(array: pa.Array, column: OutputColumn) -> pa.Array:
 
 
 def _native_value(value: Any, data_type: DataType) -> Any:
-    """Convert a SQL value or a value inside an object. Raises ConversionError if the type would not hold all of it."""
+    """Convert a SQL value, or a value inside an object, to the Python value for its native Parquet type.
+
+    Raises ConversionError if the type cannot hold it without loss.
+    """
     if value is None:
         return None
     if data_type.element is not None and isinstance(value, list):
@@ -118,7 +125,7 @@ def _native_value(value: Any, data_type: DataType) -> Any:
     if data_type.element is not None or data_type.kind in ("object", "undefined"):
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
     converted = convert_raw(value, data_type)
-    # A value that conflicts with the type of its key stays in the object as it came. JSON spells NaN as a string.
+    # A value that conflicts with its key's type is stored unchanged in the object. JSON writes NaN as a string.
     is_same = converted == value and isinstance(converted, bool) == isinstance(value, bool)
     if not is_same and str(value) not in ("NaN", "Infinity", "-Infinity") and data_type.kind != "numeric":
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")

@@ -1,7 +1,8 @@
-"""Makes columns of a table of the batches of a Parquet file.
+"""Converts batches of a Parquet file into table columns.
 
-The file has types: what Arrow casts as CrateDB does goes by the column, the rest value by value like JSON. Columns that a dynamic
-table does not have get the types of the file; those that no column can have (times of day, durations) become texts.
+Where Arrow's cast agrees with CrateDB's, a whole column is cast at once. Other columns are converted value by value,
+like JSON. New columns of a dynamic table get the file's types, except that types without an equivalent (times of day,
+durations) become text.
 """
 
 from __future__ import annotations
@@ -59,7 +60,9 @@ _TYPES: Final[dict[pa.DataType, DataType]] = {
 
 
 def column_type(arrow_type: pa.DataType, seen: SeenValues | None = None) -> DataType:
-    """Return the type of a new column with such values; undefined if they can only be NULL."""
+    """Return the SQL type for a new column with this Arrow type, or the undefined type if its values
+    can only be NULL.
+    """
     seen = seen or SeenValues()
     if is_binary(arrow_type):
         return BYTEA if seen.has_bytes else TEXT
@@ -82,7 +85,10 @@ def column_type(arrow_type: pa.DataType, seen: SeenValues | None = None) -> Data
 
 
 def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> bool:
-    """Whether a row group may have rows in the ranges, by its statistics. Those of floats say nothing of NaN, which is the greatest."""
+    """Return False if a row group's min/max statistics prove that it has no rows in the ranges, and True otherwise.
+
+    The statistics of floats are not used, because they omit NaN, which sorts highest.
+    """
     chunks = {chunk.path_in_schema: chunk for chunk in map(group.column, range(group.num_columns if ranges else 0))}
     for wanted in ranges:
         known = chunks[wanted.source].statistics if wanted.source in chunks and wanted.source in schema.names else None
@@ -112,7 +118,7 @@ def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> b
 def parse_parquet(
     batch: pa.RecordBatch, wanted: Sequence[str], layout: TableLayout, first_row: int, *, unknown: UnknownNames
 ) -> ParsedBlock:
-    """A batch of a Parquet file; columns are found by name."""
+    """Convert a batch of a Parquet file into a `ParsedBlock`, matching columns by name."""
     names = batch.schema.names
     errors: dict[int, CrateError] = {}
     if unknown != "ignored":
@@ -130,20 +136,24 @@ def parse_parquet(
 def _of_parquet(
     array: pa.Array, column: ColumnDefinition | None, errors: dict[int, CrateError]
 ) -> list[Any] | pa.Array:
-    """A column at rest, texts or times in numbers for ``cells``, or raw values."""
+    """Convert one Parquet column for a table column, and record the rows that fail in ``errors``.
+
+    The result is an array in the storage representation, an array of strings or integer timestamps for
+    `convert_strings`, or a list of raw values.
+    """
     data_type = UNDEFINED if column is None else column.type
     try:
         array = array.cast(_plain_type(array.type), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in ("bytea", "uuid"):
             array = array.cast(pa.string())
-        # Arrow's reader does not look whether texts are UTF-8.
+        # Arrow's reader does not validate UTF-8.
         if is_utf8(array):
             if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
                 return array
             if _is_cast_by_arrow(array.type, data_type):
                 return at_rest(array, data_type)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
-        pass  # Some value does not fit: each is looked at.
+        pass  # Some value does not fit, so convert them one by one.
     convert = _make_converter(array.type, data_type, column, ())
     array = array.cast(_map_types(array.type, _time_as_timestamp)).cast(_map_types(array.type, _time_as_integer))
     values = _python_values(array)
@@ -159,7 +169,9 @@ def _of_parquet(
 
 
 def _python_values(array: pa.Array) -> list[Any]:
-    """Return the values, with an error in place of each that Python cannot hold."""
+    """Convert an array to a list of Python values, with a ConversionError in place of each that Python cannot
+    represent.
+    """
     try:
         return list(array.to_pylist())
     except (ValueError, OverflowError) as error:
@@ -177,7 +189,7 @@ def _make_converter(
     convert: Callable[[Any], Any]
     if pa.types.is_map(arrow_type):
         of_key = _make_converter(arrow_type.key_type, UNDEFINED, None, ())
-        # A map declares no keys. Its bytes were stored in hex, so that is what a text key stands for.
+        # A map declares no keys. Its binary values were stored as hex strings, so a text key holds hex.
         by_key = {
             field.name: _make_converter(arrow_type.item_type, field.type, column, (*keys, field.name))
             for field in data_type.fields
@@ -246,7 +258,9 @@ def _convert_bytes(data_type: DataType, value: bytes) -> str:
 
 
 def _plain_type(arrow_type: pa.DataType) -> pa.DataType:
-    """Return the type without what only says how values are kept, and with times in milliseconds."""
+    """Return the canonical form of an Arrow type: no dictionaries, views or large variants, and timestamps in
+    milliseconds.
+    """
     return _map_types(arrow_type, _plain_leaf_type)
 
 
@@ -271,13 +285,16 @@ def _time_as_timestamp(arrow_type: pa.DataType) -> pa.DataType:
 
 
 def _time_as_integer(arrow_type: pa.DataType) -> pa.DataType:
-    """Python's dates end with the year 9999 and its times before 24:00, so both are read as numbers."""
+    """Return int64 for a date, time or timestamp type, and any other type unchanged.
+
+    These are read as numbers because Python's dates end with the year 9999 and its times before 24:00.
+    """
     is_time = pa.types.is_date(arrow_type) or pa.types.is_timestamp(arrow_type) or pa.types.is_time(arrow_type)
     return pa.int64() if is_time else arrow_type
 
 
 def _map_types(arrow_type: pa.DataType, change: Callable[[pa.DataType], pa.DataType]) -> pa.DataType:
-    """Return the type with each scalar type in it changed, and without dictionaries."""
+    """Apply ``change`` to every scalar type nested in an Arrow type, and remove dictionary encoding."""
     if pa.types.is_dictionary(arrow_type):
         return _map_types(arrow_type.value_type, change)
     if _is_list(arrow_type):
@@ -290,7 +307,10 @@ def _map_types(arrow_type: pa.DataType, change: Callable[[pa.DataType], pa.DataT
 
 
 def _is_cast_by_arrow(arrow_type: pa.DataType, data_type: DataType) -> bool:
-    """Whether Arrow's cast of such values is CrateDB's. It never is where one side is text."""
+    """Return True if Arrow's cast from this Arrow type to the SQL type gives the same result as CrateDB's.
+
+    That is never the case when only one of the two is text.
+    """
     if data_type.element is not None and _is_list(arrow_type):
         return _is_cast_by_arrow(arrow_type.value_type, data_type.element)
     if pa.types.is_string(arrow_type):
@@ -303,6 +323,7 @@ def _is_list(arrow_type: pa.DataType) -> bool:
 
 
 def is_key(name: str) -> bool:
+    """Return True if the name is valid as the key of an object column."""
     try:
         check_key_name(name)
     except InvalidColumnName:

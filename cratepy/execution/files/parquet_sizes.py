@@ -19,7 +19,7 @@ _VALUE_BYTES: Final = 8
 
 
 def dictionary_columns(metadata: Any) -> list[str]:
-    """Return the paths of the columns of texts or bytes."""
+    """Return the paths of a Parquet file's string and binary columns."""
     columns = map(metadata.schema.column, range(metadata.num_columns))
     return [column.path for column in columns if column.physical_type == "BYTE_ARRAY"]
 
@@ -27,9 +27,10 @@ def dictionary_columns(metadata: Any) -> list[str]:
 def choose_batch_rows(
     parquet: Any, groups: Sequence[int], columns: Collection[str] | None, *, rows_max: int, dictionaries: Any | None
 ) -> int:
-    """Return the rows of a batch for these row groups. Raises CircuitBreaking if a single row is too large.
+    """Return how many rows to decode per batch from these row groups. Raises CircuitBreaking if a single row is too
+    large.
 
-    ``dictionaries`` is a second reader of the file, which reads :func:`dictionary_columns` as dictionaries.
+    ``dictionaries`` is a second reader of the file that reads the `dictionary_columns` as dictionaries.
     """
     batch_bytes, widest = batch_bytes_max() // limits.WIDE_BATCHES_HELD, 1
     for number in groups:
@@ -52,6 +53,7 @@ def choose_batch_rows(
 
 
 def _longest_entry(array: pa.Array) -> int:
+    """Return the length in bytes of the longest dictionary value in an array, at any depth."""
     if pa.types.is_dictionary(array.type):
         return int(pc.max(pc.binary_length(array.dictionary)).as_py() or 0)
     if pa.types.is_struct(array.type):

@@ -1,7 +1,7 @@
-"""Looks at the values of the Parquet columns whose type does not say which column of a table can hold them.
+"""Examines the values of Parquet columns whose declared type does not determine a SQL type.
 
-Older writers do not mark their strings, so a binary column may be text or bytes. And a decimal may be declared with
-76 digits, as BigQuery does, while a table stores 38.
+Older writers do not mark their strings, so a binary column may hold text or bytes. A decimal may be declared with 76
+digits, as BigQuery does, while a table stores at most 38.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from cratepy.model.arrow import DECIMAL128_DIGITS_MAX
 from cratepy.model.types import TEXT, DataType, numeric
 from cratepy.records import dataclass
 
-#: Control characters that a text does not have.
+#: Control characters that indicate binary data rather than text.
 CONTROL_CHARACTER: Final = r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]"
-#: Digits that a narrowed decimal keeps before its point for later rows, if its fractions leave room.
+#: The integer digits that a narrowed decimal reserves for later rows, if its fraction digits leave room.
 _WHOLE_DIGITS_WANTED: Final = 20
 
 
 @dataclass(slots=True)
 class SeenValues:
-    """What the values of one column have shown, at any depth."""
+    """Statistics about the values of one Parquet column, at any depth, that are needed to choose its SQL type."""
 
-    #: Whether a binary value is not text in UTF-8.
+    #: True if some binary value is not UTF-8 text.
     has_bytes: bool = False
-    #: The most digits of a wide decimal before its point, and after it without trailing zeros.
+    #: The maximum digits of a wide decimal before the point, and after it excluding trailing zeros.
     whole_digits: int = 0
     fraction_digits: int = 0
     #: Whether wide decimals are narrowed to what a table can store.
@@ -46,18 +46,19 @@ class SeenValues:
         return any(self.depends_on_values(arrow_type.field(part).type) for part in parts)
 
     def look_at(self, array: pa.Array) -> None:
+        """Update the statistics with the binary and wide decimal values in an array."""
         for leaf in self._find_leaves(array):
             if is_binary(leaf.type):
                 self.has_bytes = self.has_bytes or not _is_text(leaf)
                 continue
-            # Arrow writes small decimals with an exponent, so Python spells the distinct values.
+            # Arrow formats small decimals with an exponent, so format the distinct values in Python.
             for value in leaf.drop_null().unique().to_pylist():
                 whole, _, fraction = f"{value:f}".partition(".")
                 self.whole_digits = max(self.whole_digits, len(whole.lstrip("-0")))
                 self.fraction_digits = max(self.fraction_digits, len(fraction.rstrip("0")))
 
     def choose_decimal_type(self, precision: int, scale: int) -> DataType:
-        """Return a type that holds the decimals unchanged. That is text if a table has no NUMERIC for them."""
+        """Return a type that holds the column's decimals unchanged: a NUMERIC, or text if none is wide enough."""
         if precision <= DECIMAL128_DIGITS_MAX or not self.narrows_decimals:
             return numeric(precision, scale)
         room = DECIMAL128_DIGITS_MAX - self.whole_digits

@@ -1,4 +1,4 @@
-"""Makes columns of the path of a file: its name, and the values of Hive-style folders such as ``year=2024``."""
+"""Derives columns from a file's path: its name, and the values of Hive-style folders such as ``year=2024``."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from cratepy.storage.operations import ColumnRange
 
 #: Hive, Spark and Arrow write the first for NULL, and DuckDB writes either.
 _NULL_FOLDERS: Final = ("__HIVE_DEFAULT_PARTITION__", "NULL")
-#: Only these spellings come back from a number or a date as they were written.
+#: Only these notations survive a round trip through a number or a date.
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
 _DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _EPOCH: Final = datetime.date(1970, 1, 1)
 
 
 def read_folder_values(file: SourceFile, options: CopyOptions) -> dict[str, str | None]:
-    """Return the values of the file's partition folders by their names.
+    """Return the values of the file's Hive-style partition folders, keyed by name.
 
-    Without the option ``hive_partitioning`` only folders below the first wildcard count. A folder that the statement
-    spells out may have an equals sign by chance.
+    Without the option ``hive_partitioning``, only folders from the first wildcard on count. A folder that the statement
+    names literally may contain an equals sign by chance.
     """
     if options.hive_partitioning is False or file.is_upload:
         return {}
@@ -53,7 +53,7 @@ def read_path_values(file: SourceFile, options: CopyOptions) -> dict[str, str | 
 
 
 def show_path(file: SourceFile) -> str:
-    """Return the path of a local file, or else its address without credentials."""
+    """Return the path of a local file, or the URI of a remote file without credentials."""
     return file.path.encode(errors="replace").decode() or file.uri
 
 
@@ -79,7 +79,10 @@ def _type_of(value: str) -> DataType:
 def add_path_columns(
     parsed: ParsedBlock, values: Mapping[str, str | None], layout: TableLayout, options: CopyOptions
 ) -> None:
-    """Add the ``values`` to the rows of a COPY FROM, read like cells of CSV. A value in the file itself is kept."""
+    """Add the values from a file's path to the parsed rows of a COPY FROM, converting them like CSV cells.
+
+    A value in the file itself takes precedence.
+    """
     for name, value in values.items():
         rows = parsed.absent.pop(name, []) if name in parsed.targets else range(parsed.count)
         if not rows:
@@ -128,6 +131,7 @@ def may_have_matches(
 
 
 def _is_below(low: object, high: object) -> bool:
+    """Return True if ``low < high`` and both are strings or both are integers."""
     if isinstance(low, str) and isinstance(high, str):
         return low < high
     return isinstance(low, int) and isinstance(high, int) and low < high

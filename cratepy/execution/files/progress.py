@@ -1,7 +1,7 @@
-"""How far a COPY FROM is (for sys.jobs while it runs), and what it will tell at its end (RETURN SUMMARY).
+"""Tracks the progress of a COPY FROM for sys.jobs, and its per-file results for RETURN SUMMARY.
 
-Everything happens on the trio thread.
-Source of the summary's shape and bounds: CrateDB's ``SourceIndexWriterReturnSummaryProjector`` and ``UpsertResults``.
+Used on the event loop only. The summary's shape and limits follow CrateDB's ``SourceIndexWriterReturnSummaryProjector``
+and ``UpsertResults``.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from cratepy.records import dataclass
 
 @dataclass(slots=True)
 class FileSummary:
-    """One URI: rows written, rows failed by message; counts stay None if it could not be read at all.
+    """The result of importing one file: rows written, and rows failed by error message.
 
-    ``first`` is the error of the first line that has one, though blocks end in any order. ``broken`` is why the file could not be
-    read to its end.
+    The counts are None if the file could not be read at all. ``first`` is the error with the lowest line number,
+    although blocks finish in any order. ``broken`` is the error that prevented reading the file to its end.
     """
 
     uri: str
@@ -33,7 +33,7 @@ class FileSummary:
     broken: CrateError | None = None
 
     def break_off(self, error: CrateError) -> None:
-        """The rest of the file cannot be read."""
+        """Record the error that prevents reading the rest of the file."""
         self.broken = error
         self.add_error(error, None)
 
@@ -50,14 +50,14 @@ class FileSummary:
             lines.append(line)
 
     def fail(self, error: CrateError) -> None:
-        """The file cannot be read."""
+        """Record that the file cannot be read at all."""
         self.success_count = self.error_count = None
         self.counts[error.message] += 1
         self.lines[error.message] = []
         self.first = error
 
     def errors(self) -> dict[str, object]:
-        """The ``errors`` column: message → count and line numbers."""
+        """Return the ``errors`` column of RETURN SUMMARY, which maps each message to its count and line numbers."""
         return {
             message: {"count": count, "line_numbers": sorted(self.lines.get(message, ()))}
             for message, count in self.counts.items()
@@ -66,7 +66,7 @@ class FileSummary:
 
 @dataclass(slots=True)
 class CopyProgress:
-    """Numbers of a running COPY FROM, for people."""
+    """The progress counters and collected warnings of a running COPY FROM."""
 
     bytes_total: int = 0
     bytes_done: int = 0
@@ -74,7 +74,7 @@ class CopyProgress:
     rows_failed: int = 0
     file: str = ""
     files: list[FileSummary] = field(default_factory=list)
-    #: What was guessed about the files, and with ``ignore_errors`` the rows that were skipped.
+    #: Notices about guessed formats and, with ``ignore_errors``, the skipped rows.
     report: FileReport = field(default_factory=FileReport)
-    #: By column: why its values may be read as something else than they are.
+    #: For each column, a warning that its values may have been misinterpreted.
     doubts: dict[str, str] = field(default_factory=dict)

@@ -1,7 +1,8 @@
-"""Chooses the nodes that read the files of a COPY FROM, and adds up what they tell.
+"""Chooses the nodes that read the files of a COPY FROM, and combines their results.
 
-Buckets are read by all data nodes, each file by one. Other files are read by the handler, unless ``node_filters`` names nodes: then each reads
-its own, or with ``shared`` its share. Every reader runs the statement as a job of the same id, so KILL reaches all.
+Files in buckets are divided among all data nodes. Other files are read by the handler node, unless ``node_filters``
+selects nodes: each of those then reads its own files or, with ``shared``, its share of them. Every reader runs the
+statement as a job with the same id, so KILL reaches all of them.
 """
 
 from __future__ import annotations
@@ -40,7 +41,10 @@ class _Report(msgspec.Struct, frozen=True):
 
 
 class Readers:
-    """``copy`` reads within the running job, ``execute`` as a new one."""
+    """Distributes a COPY FROM over its reader nodes.
+
+    ``copy`` imports files within the running job. ``execute`` starts a new job for a share that another node has sent.
+    """
 
     def __init__(
         self,
@@ -55,6 +59,7 @@ class Readers:
         self._cluster.transport.register(_READ_SHARE, _Share, self._on_share)
 
     async def copy_from(self, plan: CopyFromPlan, compiled: CompiledStatement, context: StatementContext) -> Result:
+        """Run a COPY FROM on each of its reader nodes, and combine their row counts, summaries and warnings."""
         from cratepy.execution.files.options import copy_options
 
         (uris,), options = values_of((plan.uris,), context), copy_options(plan.options, plan.format)
@@ -89,6 +94,10 @@ class Readers:
         return Result(rowcount=sum(report.rowcount for report in reports), warnings=warnings)
 
     async def _ask(self, node_id: str, share: _Share) -> _Report:
+        """Make another node import its share of the files, and return its report.
+
+        Cancelling this kills the remote job.
+        """
         transport = self._cluster.transport
         try:
             return await transport.request(node_id, _READ_SHARE, share, reply_type=_Report, timeout_s=math.inf)

@@ -1,12 +1,10 @@
-"""Where the records of a CSV text begin and end, and their cells.
+"""Finds the record boundaries in CSV text, and splits records into cells.
 
-In: text of a CSV file from the beginning of a record. Out: the place behind the last whole record, or its records with their
-lines. A record may hold line breaks in quotes, so a chunk cannot simply end at a line. Two ways lead there:
-
-* :func:`csv_cut` looks at all quotes of a chunk at once. In a regular text (RFC 4180) they open a cell, double each other or
-  close a cell, so every other one opens, and no state has to be kept from byte to byte.
-* :func:`records` reads one record after the other, and takes what people write besides: ``5" pipe`` without quotes around it,
-  blanks around quoted cells. A quote that opens and never closes as it should costs its line only, not what follows it.
+A quoted cell may contain line breaks, so a chunk cannot simply end at the end of a line. There are two methods:
+- `find_chunk_end` examines all quotes of a chunk at once. In regular (RFC 4180) text each quote opens a cell, closes it
+  or is doubled, so every second quote is an opening one and no per-byte state is needed.
+- `parse_records` reads one record at a time and also accepts common deviations: an unquoted ``5" pipe``, or spaces
+  around quoted cells. A quote that is never properly closed fails only its own line.
 """
 
 from __future__ import annotations
@@ -27,18 +25,18 @@ from cratepy.records import dataclass
 
 _QUOTE: Final = ord('"')
 _LINE_END: Final = re.compile("\r\n|\n|\r")
-# Python's own limit is 128 KiB for the whole process.
+# Python's default limit is 128 KiB, and the setting is process-wide.
 csv.field_size_limit(limits.COPY_LINE_BYTES_MAX)
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One row of a CSV text: the line it begins in, its cells or why there are none."""
+    """One CSV record: the line on which it begins, and either its cells or an error."""
 
     line: int
     cells: list[str]
     error: CrateError | None = None
-    #: Whether nothing but delimiters and blanks stands there, as in the rows that spreadsheets write below a table.
+    #: True if the record has only delimiters and spaces, like the rows that spreadsheets write below a table.
     is_blank: bool = False
 
 
@@ -46,22 +44,24 @@ class Record:
 
 
 def last_line_end(data: bytes, end: int | None = None) -> int:
-    """The place behind the last line end before ``end``, 0 if there is none."""
+    """Return the offset just after the last line ending before ``end``, or 0 if there is none."""
     newline = data.rfind(b"\n", 0, end) + 1
     return max(newline, data.rfind(b"\r", newline, end) + 1)
 
 
 def behind_lines(data: bytes, count: int) -> int:
-    """The place behind this many lines, or behind all there are."""
+    """Return the offset just after the first ``count`` lines, or after all complete lines if there are fewer."""
     match = re.match(rb"(?:[^\r\n]*+(?:\r\n|\n|\r)){0,%d}+" % count, data)
-    assert match is not None, "no line at all is a match"
+    assert match is not None, "the pattern also matches the empty string"
     return match.end()
 
 
 def csv_cut(data: bytes, delimiter: str) -> tuple[int, bool]:
-    """The place after the last whole record, 0 if there is none, and whether any parser of CSV reads what is before it.
+    """Return the offset after the last complete CSV record (0 if there is none), and whether the quoting up to it is
+    regular.
 
-    If not, the place is the one after the last line whose record :func:`records` can read for itself.
+    Any CSV parser can read regular text. Irregular text must be read by `parse_records`, and the offset is then a
+    boundary at which that function can stop.
     """
     if b'"' not in data:
         return last_line_end(data), True
@@ -84,26 +84,28 @@ def csv_cut(data: bytes, delimiter: str) -> tuple[int, bool]:
 
 @lru_cache(maxsize=8)
 def _edges(delimiter: str) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
-    """By byte: whether it may stand next to a quote of a regular text."""
+    """Return a lookup table of the bytes that may be adjacent to a quote in regular CSV."""
     table: np.ndarray[tuple[int], np.dtype[np.bool_]] = np.zeros(256, dtype=np.bool_)
     table[[ord(delimiter), _QUOTE, ord("\n"), ord("\r")]] = True
     return table
 
 
 def misquoted_end(data: bytes, delimiter: str) -> int:
-    """The place behind the line in which the first record has a quote that does not close."""
+    """Return the offset after the line in which the first record has an unclosed quote."""
     return _span(data.decode("latin-1"), 0, delimiter).end
 
 
 def _irregular_cut(data: bytes, delimiter: str) -> tuple[int, bool]:
-    """The same for quotes that stand within unquoted cells, too, which is no harm, or are misplaced."""
-    text = data.decode("latin-1")  # A character a byte: places stay what they are.
+    """Return the result of `find_chunk_end` for text with misplaced quotes, or harmless quotes inside
+    unquoted cells.
+    """
+    text = data.decode("latin-1")  # One character per byte, so offsets are unchanged.
     some = _patterns(delimiter).some
     place, is_regular = 0, True
     while True:
-        # A few records at a time, because other threads wait meanwhile.
+        # Match a limited number of records at a time, because a running pattern holds the GIL.
         match = some.match(text, place)
-        assert match is not None, "no record at all is a match"
+        assert match is not None, "the pattern also matches the empty string"
         if match.end() > place:
             place = match.end()
             continue
@@ -117,7 +119,10 @@ def _irregular_cut(data: bytes, delimiter: str) -> tuple[int, bool]:
 
 
 def records(text: str, delimiter: str, first_line: int, *, is_regular: bool) -> Iterator[Record]:
-    """The records of a text that ends where one ends; blank lines are none. ``is_regular`` as :func:`csv_cut` has it."""
+    """Yield the records of CSV text that ends at a record boundary, skipping empty lines.
+
+    ``is_regular`` comes from `find_chunk_end`, and selects Python's faster CSV reader.
+    """
     if not is_regular:
         yield from _any_records(text, delimiter, first_line)
         return
@@ -138,6 +143,7 @@ def records(text: str, delimiter: str, first_line: int, *, is_regular: bool) -> 
 
 
 def _any_records(text: str, delimiter: str, first_line: int) -> Iterator[Record]:
+    """Yield the records of CSV text with irregular quoting. A record with a misplaced quote carries an error."""
     cell = _patterns(delimiter).cell
     place, line = 0, first_line
     while place < len(text):
@@ -158,21 +164,22 @@ def _any_records(text: str, delimiter: str, first_line: int) -> Iterator[Record]
 
 
 def has_no_value(cells: Sequence[str]) -> bool:
-    """Whether there is nothing in the cells but blanks."""
+    """Return True if all cells are empty or contain only whitespace."""
     return not any(cells) or not "".join(cells).strip()
 
 
 def _unquoted(cell: str) -> str:
-    """The value of a cell: without its quotes, if it has some around it."""
+    """Return the value of a CSV cell, removing its surrounding quotes and undoubling inner ones if it is quoted."""
     trimmed = cell.strip(" \t")
     return trimmed[1:-1].replace('""', '"') if trimmed[:1] == '"' else cell
 
 
 @dataclass(frozen=True, slots=True)
 class _Span:
-    """Where a record ends, behind its line end. ``misquoted`` is the first cell whose quotes are wrong.
+    """The extent of a record. ``end`` is the offset after its line ending.
 
-    Such a record ends with the line in which that cell begins; ``is_open`` if its quote never closes.
+    ``misquoted`` is the offset of the first cell with wrong quotes, in which case the record ends with the line on
+    which that cell begins. ``is_open`` is True if that cell's quote never closes.
     """
 
     end: int
@@ -181,6 +188,7 @@ class _Span:
 
 
 def _span(text: str, place: int, delimiter: str) -> _Span:
+    """Return the extent of the record that begins at ``offset``."""
     patterns = _patterns(delimiter)
     match = patterns.record.match(text, place)
     assert match is not None, "a record may be empty"
@@ -198,9 +206,10 @@ def _span(text: str, place: int, delimiter: str) -> _Span:
 
 @dataclass(frozen=True, slots=True)
 class _Patterns:
-    """A cell that begins where it is looked for, the cells of a record, some whole records, a quoted cell without an end.
+    """The regular expressions for one delimiter.
 
-    Only ``some`` does not take blanks around quotes, because other parsers take the quotes for text then.
+    They match a cell, the cells of a record, a run of complete records, and a quoted cell without a closing quote. Only
+    ``some`` rejects spaces around quotes, because other parsers would then read the quotes as text.
     """
 
     cell: re.Pattern[str]
@@ -211,7 +220,10 @@ class _Patterns:
 
 @lru_cache(maxsize=8)
 def _patterns(delimiter: str) -> _Patterns:
-    """Possessive throughout: the time is linear, however the quotes stand."""
+    """Compile the CSV patterns for a delimiter.
+
+    All are possessive, so matching takes linear time whatever the quoting.
+    """
     d = re.escape(delimiter)
     blanks = "[" + " \t".replace(delimiter, "") + "]*+"
     quoted = rf'{blanks}"(?:[^"]++|"")*+"{blanks}(?=[{d}\r\n]|\Z)'

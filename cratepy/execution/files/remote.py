@@ -1,7 +1,8 @@
-"""Files on web servers and in buckets, opened as local ones are. Everything here waits for the network: it is for threads.
+"""Opens files on web servers and in buckets as file objects. Everything here blocks on the network, so use worker
+threads.
 
-Addresses are CrateDB's: ``s3://[key:secret@][host:port/]bucket/path`` and ``az://account.suffix/container/path``. Credentials come from the
-statement alone, never from the node's environment.
+URIs follow CrateDB: ``s3://[key:secret@][host:port/]bucket/path`` and ``az://account.suffix/container/path``.
+Credentials come only from the statement, never from the node's environment.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _WILDCARDS: Final = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*"}
 
 
 class RangeReader(io.RawIOBase):
-    """A file whose pieces ``fetch(start, end)`` brings."""
+    """A seekable file object that reads each byte range by calling ``fetch(start, end)``."""
 
     def __init__(self, size: int, fetch: Callable[[int, int], bytes]) -> None:
         self._size, self._fetch, self._position = size, fetch, 0
@@ -58,7 +59,7 @@ class RangeReader(io.RawIOBase):
 
 
 class _Download(io.RawIOBase):
-    """The body of a response, from its start to its end."""
+    """A sequential file object over the body of an HTTP response."""
 
     def __init__(self, response: http.client.HTTPResponse) -> None:
         self._response, self._position = response, 0
@@ -83,7 +84,7 @@ class _Download(io.RawIOBase):
 
 
 class WebFile:
-    """A file at an http or https address. It is read in ranges if the server gives them."""
+    """A file at an http or https URL. It is read with range requests if the server supports them."""
 
     def __init__(self, url: str, outside: Outside) -> None:
         self._url, self._outside = url, outside
@@ -99,6 +100,7 @@ class WebFile:
         return io.BufferedReader(raw)
 
     def _range(self, start: int, end: int) -> bytes:
+        """Fetch a byte range. Return b"" if the file has changed or the server ignored the range."""
         with _told(self._url), self._get({"Range": f"bytes={start}-{end - 1}"}) as response:
             is_same = response.status == http.client.PARTIAL_CONTENT and response.getheader("ETag") == self._version
             return response.read(end - start) if is_same else b""
@@ -107,7 +109,7 @@ class WebFile:
         url = self._url
         for _ in range(limits.REDIRECTS_MAX + 1):
             response = send_get(url, headers, outside=self._outside, named_by="user", timeout_s=limits.REMOTE_TIMEOUT_S)
-            if response.status in (200, 206, 416):  # The last is said of the first byte of an empty file.
+            if response.status in (200, 206, 416):  # 416 is the reply to a request for the first byte of an empty file.
                 return response
             response.close()
             if response.status not in (301, 302, 303, 307, 308):
@@ -117,7 +119,7 @@ class WebFile:
 
 
 class Bucket:
-    """The bucket that an address names; ``path`` is the rest of that address."""
+    """A client for the S3 bucket or Azure container in a URI. ``path`` is the rest of that URI."""
 
     def __init__(self, uri: str, settings: Mapping[str, str], outside: Outside) -> None:
         from obstore.store import AzureStore, S3Store
@@ -171,7 +173,9 @@ class Bucket:
             )
 
     def matches(self) -> Iterator[Mapping[str, Any]]:
-        """The objects that the path names, each with its ``path`` and ``size``."""
+        """Yield the metadata (``path``, ``size``) of the objects that match the URI's path, which may contain
+        wildcards.
+        """
         pattern = "".join(_WILDCARDS.get(part) or re.escape(part) for part in re.split(r"(\*\*/?|\*)", self.path))
         with _told(self.uri + self.path, self._proxy):
             if "*" not in self.path:
@@ -190,14 +194,17 @@ class Bucket:
         return io.BufferedReader(RangeReader(found["size"], fetch))
 
     def put(self, file: Path) -> None:
-        """Store the file under its name below the path."""
+        """Upload a local file into the URI's path, keeping its file name."""
         with _told(self.uri + self.path, self._proxy):
             self._store.put(f"{self.path.rstrip('/')}/{file.name}".lstrip("/"), file)
 
 
 @contextlib.contextmanager
 def _told(what: str, proxy: StoreProxy | None = None) -> Iterator[None]:
-    """The errors of the libraries, which have no common class, without credentials."""
+    """Convert any exception in the block to RemoteFailed, with ``what`` as its subject and credentials masked.
+
+    The client libraries have no common error class.
+    """
     try:
         yield
     except CrateError:

@@ -1,6 +1,6 @@
-"""Reads files for a query, with the parsers of COPY FROM and a table that exists only in the plan.
+"""Scans files for a query, using the parsers of COPY FROM and a table that exists only in the plan.
 
-The first row that cannot be read fails the query, unless the option ``ignore_errors`` has such rows skipped.
+The first unreadable row fails the query, unless the option ``ignore_errors`` is set to skip such rows.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from cratepy.model.relations import ExternalScan, ScanColumn, output_columns
 from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.types import TEXT, DataType
 
-#: Rather too few for a row of a file, so that large files are taken for many rows.
+#: A deliberately low estimate of the size of a row, so that large files are assumed to have many rows.
 _ROW_BYTES: Final = 8
 _UPLOAD_HINT: Final = (
     " (to keep the value, upload into a new table with types.{name}=text; types.{name}={type} casts it instead)"
@@ -57,7 +57,7 @@ _SAMPLE_HINT: Final = " (columns and types were inferred from the first rows; sa
 
 
 class FileScan:
-    """One scan. :meth:`chunks` is for one thread at a time, :meth:`batch` for several."""
+    """One scan of a set of files. Only one thread at a time may advance `chunks`, but `parse_chunk` is thread-safe."""
 
     def __init__(
         self, scan: ExternalScan, table: FileTable, context: StatementContext, outside: Outside, report: FileReport
@@ -105,7 +105,10 @@ class FileScan:
         }
 
     def for_engine(self, *, is_scanned_once: bool, decoded_bytes_max: int) -> ParquetFiles | FileChunks | None:
-        """Files of this machine as the engine's threads can read them; None if they cannot, or if the files are one chunk anyway."""
+        """Return local files in a form that the engine reads on its own threads.
+
+        Return None if the engine cannot read them, or if they fit in one chunk anyway.
+        """
         if any("://" in uri.removeprefix("file://") for uri in self._table.uris):
             return None
         files = existing_files(self._table.uris, self._options, self._outside)
@@ -123,7 +126,11 @@ class FileScan:
         )
 
     def _parquet_files(self, files: Sequence[SourceFile], bytes_max: int) -> ParquetFiles | None:
-        """If the engine can decode them itself: no wanted column needs a conversion. Its process grows by half of the bytes it reads."""
+        """Return the Parquet files for the engine to decode natively, or None if a wanted column needs conversion or a
+        limit is exceeded.
+
+        ``bytes_max`` limits the compressed size, because the engine's process grows by half of the bytes that it reads.
+        """
         table = self._table
         if self._options.format != "parquet" or table.missing_words or set(self._wanted) & set(table.converted):
             return None
@@ -143,6 +150,10 @@ class FileScan:
         return None if schemas or fields is None else ParquetFiles(paths, pa.schema(fields), rows, self._ranges)
 
     def batch(self, file: SourceFile, chunk: Chunk) -> pa.RecordBatch:
+        """Parse a chunk and return the scan's columns as a batch.
+
+        Failed rows raise an error, or are skipped with ``ignore_errors``.
+        """
         with in_file(file):
             parsed = self._parsed(chunk)
             values = dict(zip(parsed.targets, parsed.columns, strict=True))
@@ -177,7 +188,7 @@ class FileScan:
         return [column.take(kept) for column in columns]
 
     def _hint(self, parsed: ParsedBlock) -> str:
-        """Return the option that would read the first row that failed, as the end of a message."""
+        """Return a suffix for an error message that names the option that would read the first failed row, or ""."""
         if self._table.rows is None:
             return _SAMPLE_HINT
         source = parsed.failed_columns.get(min(parsed.errors, default=0))
@@ -200,12 +211,13 @@ class FileScan:
             memory = json_memory(self._all, layout, needs_absent=False)
             memory.keeps_digits = not all(c.is_verified for c in self._table.columns if c.origin == "content")
             return parse_json(chunk, self._all, layout, memory, unknown="refused")
-        # A cell without a name that the sample had no value for may have none later.
+        # An unnamed column that was empty in the sample must stay empty in later rows.
         names = [name if layout.find(name) or name in chunk.header.names else "" for name in csv_names(chunk)]
         wanted = self._wanted if set(names) & set(self._wanted) else self._all
         return parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown="refused")
 
     def _with_nulls(self, name: str, values: Any, *, is_csv: bool) -> Any:
+        """Replace the strings that mean NULL, such as ``n/a``, with NULL in one column's values."""
         if not self._options.missing_words:
             return values
         words = self._options.null_strings if is_csv else ()
@@ -220,7 +232,9 @@ class FileScan:
 
 
 def _decoded_fields(parquet: Any, wanted: Sequence[str]) -> tuple[tuple[str, pa.DataType], ...] | None:
-    """Names and types for the engine; None if a column is not for it."""
+    """Return the names and Arrow types of the wanted columns for the engine, or None if it cannot
+    decode one of them.
+    """
     schema = parquet.schema_arrow
     plain = {leaf.path for leaf in parquet.schema if leaf.physical_type != "INT96"}
     if any(name not in plain or schema.names.count(name) != 1 for name in wanted):
@@ -230,12 +244,16 @@ def _decoded_fields(parquet: Any, wanted: Sequence[str]) -> tuple[tuple[str, pa.
 
 
 def _stored_bytes(parquet: Any, wanted: Sequence[str]) -> int:
+    """Return the compressed size of the wanted columns of a Parquet file."""
     places = [place for place, leaf in enumerate(parquet.schema) if leaf.path in wanted]
     groups = map(parquet.metadata.row_group, range(parquet.metadata.num_row_groups))
     return sum(group.column(place).total_compressed_size for group in groups for place in places)
 
 
 def _array(parsed: ParsedBlock, name: str, data_type: DataType) -> pa.Array:
+    """Return a parsed column as an array of the given type (NULLs if it is missing), adding conversion errors to
+    ``parsed``.
+    """
     if name not in parsed.targets:
         return pa.nulls(parsed.count, arrow_type(data_type))
     values: Any = parsed.columns[parsed.targets.index(name)]
@@ -248,14 +266,19 @@ def _array(parsed: ParsedBlock, name: str, data_type: DataType) -> pa.Array:
 
 
 def _constant_array(text: str | None, column: ScanColumn, count: int) -> pa.Array:
-    """Return a value of a file's path for each of its rows. Raises ConversionError if a given type cannot hold it."""
+    """Return an array that repeats a value from a file's path ``count`` times.
+
+    Raises ConversionError if the type cannot hold it.
+    """
     value = column_of_values([convert_raw(text, column.type)], column.type)
     return value.take(np.zeros(count, np.int32)).cast(arrow_type(column.type))
 
 
 def _find_checked_columns(table: FileTable, format: str | None) -> set[str]:
-    """Return the columns that may have a value which a cast would change, although nobody asked for that cast."""
-    # Any text column takes the values of JSON as they are spelled, which a cast does not.
+    """Return the columns whose values must be checked, because an implicit cast to the column's type
+    might change one.
+    """
+    # Any text column takes JSON values in their JSON form, which a cast does not do.
     columns = [column for column in table.columns if column.is_guessed or column.type == TEXT]
     if format == "parquet":
         return {column.source for column in columns if column.source in table.converted}
@@ -263,14 +286,17 @@ def _find_checked_columns(table: FileTable, format: str | None) -> set[str]:
 
 
 def layout_of(columns: Sequence[FileColumn], checked: Collection[str] = ()) -> TableLayout:
-    """Return the table that the parsers read for. The ``checked`` columns are marked as guessed."""
+    """Build the table layout that the parsers need from a file's columns.
+
+    The ``checked`` columns are marked as inferred.
+    """
     plain = (ColumnDefinition(oid=oid, name=c.source, type=c.type) for oid, c in enumerate(columns, 1))
     defined = tuple(as_guessed(column) if column.name in checked else column for column in plain)
     return make_layout(TableDefinition(name=RelationName("", "file"), uuid="", oid=0, columns=defined))
 
 
 def csv_names(chunk: Chunk) -> list[str]:
-    """The names of the header; columns without one are called by their numbers."""
+    """Return the column names of a CSV chunk, naming each unnamed column by its position (``column1``, …)."""
     header = chunk.header
     assert header is not None
     names = header.names
@@ -281,6 +307,7 @@ def csv_names(chunk: Chunk) -> list[str]:
 
 
 def existing_files(uris: Sequence[str], options: CopyOptions, outside: Outside) -> list[SourceFile]:
+    """Return the files that the URIs match, raising the first error if one cannot be found or read."""
     files = find_files(uris, options, outside)
     for file in files:
         if file.error is not None:
@@ -289,7 +316,10 @@ def existing_files(uris: Sequence[str], options: CopyOptions, outside: Outside) 
 
 
 def raise_first_error(parsed: ParsedBlock, hint: str = "") -> None:
-    """``hint`` is for what another type or another column would have mended."""
+    """Raise the error of the first failed row of a block, if any, prefixed with its location.
+
+    ``hint`` is appended if the error concerns a column's type or an unknown column.
+    """
     if parsed.errors:
         row = min(parsed.errors)
         error = parsed.errors[row]
@@ -299,7 +329,7 @@ def raise_first_error(parsed: ParsedBlock, hint: str = "") -> None:
 
 @contextlib.contextmanager
 def in_file(file: SourceFile) -> Iterator[None]:
-    """Errors name the file."""
+    """Prefix the message of any CrateError raised in the block with the file's URI."""
     try:
         yield
     except CrateError as error:

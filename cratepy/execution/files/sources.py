@@ -1,9 +1,7 @@
-"""Which files a statement reads, and in which format.
+"""Resolves a statement's URIs to the files that it reads, and determines their formats.
 
-In: the URIs and options of a statement. Out: a :class:`SourceFile` per file. Source of the messages: CrateDB docs, "COPY FROM";
-``FileReadingIterator``, ``LocalFsFileInput``.
-
-Everything here reads directories or asks servers: it is for threads.
+Everything here blocks on directories or servers, so use worker threads. Messages follow the CrateDB docs for "COPY
+FROM", ``FileReadingIterator`` and ``LocalFsFileInput``.
 """
 
 from __future__ import annotations
@@ -34,23 +32,23 @@ from cratepy.model.masking import masked
 from cratepy.records import dataclass
 
 _WILDCARDS: Final = frozenset("*?[")
-#: Endings of names, without that of a compression; any other is JSON, as in CrateDB.
+#: Formats by file extension, after removing that of the compression. Any other extension means JSON, as in CrateDB.
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".parquet": "parquet", ".parq": "parquet"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceFile:
-    """A file to read, or why it cannot be (``error``)."""
+    """A file to read or, if ``error`` is set, a URI that cannot be read."""
 
     uri: str
     open: Callable[[], IO[bytes]] = io.BytesIO
-    #: Of a file of this machine.
+    #: Set for local files only.
     path: str = ""
     format: str = "json"
-    #: Between the cells of a CSV file; None if the file shows it.
+    #: The CSV delimiter, or None to detect it from the file.
     delimiter: str | None = None
     size_bytes: int = 0
-    #: Whether the file is the body of a request, and so in memory.
+    #: True if the file is the body of a request, and therefore in memory.
     is_upload: bool = False
     #: How many of the folders above the file lie at or below the first wildcard of its pattern.
     matched_folders: int = 0
@@ -58,7 +56,10 @@ class SourceFile:
 
 
 def find_files(uris: Sequence[str], options: CopyOptions, outside: Outside) -> list[SourceFile]:
-    """The files that the URIs name, in the order of the URIs and then of names."""
+    """Return the files that the URIs match, in the order of the URIs and then by name.
+
+    A URI that is unreadable or matches nothing gives an entry with ``error`` set.
+    """
     found: list[SourceFile] = []
     for uri in uris:
         shown = f"file://{uri}" if os.path.isabs(uri) else masked(uri)
@@ -107,6 +108,7 @@ def _files_of(uri: str, shown: str, options: CopyOptions, outside: Outside) -> I
 
 
 def _local(uri: str, path: str) -> SourceFile:
+    """Return a `SourceFile` for a local path, with ``error`` set if it is not an accessible regular file."""
     try:
         status = os.stat(path)
     except OSError as error:
@@ -117,6 +119,7 @@ def _local(uri: str, path: str) -> SourceFile:
 
 
 def _with_format(file: SourceFile, options: CopyOptions, outside: Outside) -> SourceFile:
+    """Return the file with its format and delimiter set from the options, its magic number or its extension."""
     name = re.sub(r"\.(gz|gzip|zst|zstd)$", "", (file.path or file.uri.partition("?")[0]).lower())
     ending = os.path.splitext(name)[1]
     found = _FORMATS.get(ending, "json")
@@ -133,7 +136,10 @@ def _with_format(file: SourceFile, options: CopyOptions, outside: Outside) -> So
 
 
 def _seekable(file: SourceFile, outside: Outside) -> IO[bytes]:
-    """The file, or a copy of it without a name: Parquet is read from its end."""
+    """Open a file for random access, downloading it to an anonymous temporary file if it is not seekable.
+
+    Parquet needs this because its footer is read first.
+    """
     raw = file.open()
     if raw.seekable():
         return raw

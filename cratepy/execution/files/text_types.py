@@ -1,8 +1,8 @@
-"""Infers the type of a column of texts from that column's own values.
+"""Infers the type of a column of strings from its values.
 
-A column begins with all readings: a type with a decimal separator or an order of day and month. Each batch of values
-removes the readings that do not fit it, and :meth:`TextColumn.decide` chooses among the rest. No reading may change a
-value, so ``007``, integers beyond 64 bits and times with microseconds stay texts.
+A column starts with every candidate, where a candidate is a type combined with a decimal separator or a date order.
+Each batch of values eliminates the candidates that do not fit, and `StringColumnInference.decide` chooses among the
+rest. No candidate may change a value, so ``007``, integers beyond 64 bits and timestamps with microseconds remain text.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from cratepy.model.types import BIGINT, BOOLEAN, DATE, DOUBLE, TEXT, TIMESTAMP, 
 _MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "null", "none", "nil", "\\n", "-", "?"})
 _DAY: Final = r"\d{4}-\d\d-\d\d"
 _TIME: Final = r"[T ]([01]\d|2[0-3]):[0-5]\d(:[0-5]\d(\.\d{1,9})?)?"
-#: What the values of a type look like once they are spelled as SQL has them.
+#: The pattern of each type's values after normalization to SQL notation.
 _PATTERNS: Final = {
     BOOLEAN: "(?i:true|false)",
     BIGINT: r"-?(0|[1-9]\d{0,18})",
@@ -39,15 +39,15 @@ _FINER_THAN_MS: Final = r":\d\d[.,]\d{3}0*[1-9]"
 #: 192.168.100.200 would pass for a number with groups of thousands.
 _ADDRESS: Final = r"^\s*\d+(\.\d+){3}\s*$"
 _CHOICES: Final = {"decimal_separator": (",", "."), "date_order": ("dmy", "mdy", "ymd")}
-#: Values that are tried first, so that a reading that does not fit costs little.
+#: This many values are tried first, so that candidates that do not fit are eliminated cheaply.
 _FIRST_VALUES: Final = 16
-#: Removing duplicates costs more than it saves if this share of so many values is distinct.
+#: Deduplication costs more than it saves if this fraction of this many probed values is distinct.
 _PROBED_VALUES: Final = 2048
 _DISTINCT_SHARE: Final = 0.98
 
 
 class Reading(NamedTuple):
-    """A type, and the value that the option of its kind must have. A choice of None needs no option."""
+    """A candidate type, with the value (``choice``) that its ``option`` must have. A choice of None needs no option."""
 
     type: DataType
     option: str = ""
@@ -55,17 +55,23 @@ class Reading(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """How a column is read. ``doubt`` continues a warning that begins with the column's name, or is empty."""
+    """The inferred type and options of a column.
+
+    ``warning`` is empty, or the part of a warning that follows the column's name.
+    """
 
     type: DataType = TEXT
-    #: The value of ``decimal_separator`` or ``date_order`` that the column's values have shown.
+    #: The value of ``decimal_separator`` or ``date_order`` that was inferred from the column's values.
     decimal_separator: str | None = None
     date_order: str | None = None
     doubt: str = ""
 
 
 class TextColumn:
-    """What the values of a column can be, as far as they were seen. Strings of JSON can only be times."""
+    """Tracks which types fit all strings of a column seen so far.
+
+    JSON strings can only be inferred as dates or timestamps.
+    """
 
     def __init__(self, options: Mapping[str, SettingValue], *, is_json: bool = False) -> None:
         self._readings = [] if is_json else [Reading(BOOLEAN)]
@@ -77,22 +83,23 @@ class TextColumn:
         self._takes_iso_only = is_json and "date_order" not in self._stated
         self._is_iso = True
         self._are_addresses = True
-        #: The first value of each sort that bears on the decision.
+        #: The first value of each category that affects the decision.
         self._samples: dict[str, str] = {}
-        #: By decimal separator: the digits of the numbers, and whether double precision would change one.
+        #: For each decimal separator: the digit counts of the numbers, and whether double precision would change one.
         self._digits: dict[str | None, Digits] = {}
         self._too_long: set[str | None] = set()
-        #: In a file that commas separate, a cell like ``3,4`` may also be a list.
+        #: In a comma-separated file, a cell like ``3,4`` may also be a list.
         self.is_comma_separated = False
         self.example: str | None = None
         self.missing_words: set[str] = set()
 
     @property
     def has_fractions(self) -> bool:
-        """Whether a value had a point or a comma while the column could still be one of numbers."""
+        """Return True if some value had a point or a comma while the column could still be numeric."""
         return "point" in self._samples or "comma" in self._samples
 
     def look_at(self, texts: pa.Array) -> None:
+        """Eliminate the candidate types that do not fit a batch of strings, ignoring strings that mean NULL."""
         if not self._readings:
             return
         probe = texts[:_PROBED_VALUES]
@@ -108,10 +115,12 @@ class TextColumn:
                 self._narrow(values)
 
     def _narrow(self, values: pa.Array) -> None:
-        """Remove the readings that do not fit the values, and note what the others depend on."""
+        """Eliminate the candidates that do not fit the values, and record the examples and digit counts that `decide`
+        needs.
+        """
         odd: dict[DataType, pa.Array] = {}
         for kind in dict.fromkeys(reading.type for reading in self._readings):
-            # Each pattern takes all values that the narrower one of its kind takes.
+            # Each pattern accepts every value that the narrower type's pattern accepts.
             narrower = {DOUBLE: BIGINT, TIMESTAMP: DATE, TIMESTAMPTZ: TIMESTAMP}.get(kind, kind)
             odd[kind] = odd[narrower] if narrower in odd and not len(odd[narrower]) else _unlike(values, kind)
         if DOUBLE in odd:
@@ -136,10 +145,12 @@ class TextColumn:
             self._is_iso &= pc.all(pc.match_substring_regex(unusual, _OTHER_ISO)).as_py() is not False
 
     def _note(self, sort: str, values: pa.Array, pattern: str) -> None:
+        """Remember the first value that matches ``pattern`` as the example of a category, unless it already has one."""
         if sort not in self._samples and len(found := values.filter(pc.match_substring_regex(values, pattern))):
             self._samples[sort] = found[0].as_py()
 
     def _measure(self, numbers: pa.Array, choices: list[str | None]) -> None:
+        """Record the digit counts of the numbers for each of the decimal separators in ``choices``."""
         digits = count_digits(numbers)
         for choice in choices:
             self._digits[choice] = digits.merge(self._digits.get(choice, digits))
@@ -147,10 +158,10 @@ class TextColumn:
             self._too_long.update(choices)
 
     def decide(self) -> Decision:
-        """Choose the narrowest type that keeps every value. Values that can be read in two ways stay texts."""
+        """Choose the narrowest type that preserves every value. A column with ambiguous values remains text."""
         if self.example is None or not self._readings or "week" in self._samples:
             return Decision()
-        # For each choice, the first reading is the narrowest.
+        # For each choice, the first candidate is the narrowest.
         types = {one.choice: one.type for one in reversed(self._readings)}
         if self._readings[0].type == BOOLEAN:
             return Decision(BOOLEAN)
@@ -201,15 +212,19 @@ class TextColumn:
 
 
 def _stays_text(example: str | None, advice: str) -> str:
+    """Return the warning for a column that is read as text because its values are ambiguous."""
     return f"has values like `{example}` and is read as text; say {advice}"
 
 
 def _either(types: Mapping[str | None, DataType]) -> str:
+    """Format the remaining option values as "'a' or 'b'" for a warning."""
     return " or ".join(f"'{choice}'" for choice in reversed(list(types)))
 
 
 def _unlike(values: pa.Array, kind: DataType) -> pa.Array:
-    """The values that do not look like those of the type; all if some of the others are out of its range."""
+    """Return the values that do not match the type's pattern, or all values if a matching one is out of the type's
+    range.
+    """
     is_like = pc.match_substring_regex(values, f"^(?:{_PATTERNS[kind]})$")
     like = values.filter(is_like)
     try:
@@ -223,9 +238,9 @@ def _unlike(values: pa.Array, kind: DataType) -> pa.Array:
 
 
 def _respell(reading: Reading, values: pa.Array, odd: pa.Array) -> pa.Array | None:
-    """Return the values as SQL spells them, in any order, or None if the reading does not fit them.
+    """Return the values normalized to SQL notation, in any order, or None if the candidate does not fit them.
 
-    ``odd`` are those of the values that have to be spelled anew. The result is ``values`` itself if there are none.
+    ``odd`` are the values that need normalizing. If there are none, the result is ``values`` itself.
     """
     if reading.choice == ",":
         odd = pa.concat_arrays([odd, values.filter(pc.match_substring(values, "."))])

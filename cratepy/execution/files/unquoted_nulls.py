@@ -15,18 +15,23 @@ NULL_MARKER: Final = "\ufdd7\ufde3\ufdd1\ufdee"
 
 
 def mark_nulls(data: bytes, delimiter: str, *, is_single_column: bool) -> bytes:
-    """Write the marker into each empty, unquoted cell of whole records. A blank line is one only in a single column."""
+    """Write `NULL_MARKER` into each empty, unquoted cell of complete CSV records.
+
+    An empty line counts as an empty cell only if the file has a single column.
+    """
     if data and not data.endswith((b"\n", b"\r")):
         data += b"\n"
     marker = NULL_MARKER.encode()
     marked = _up_to_empty_cell(delimiter, is_single_column).sub(rb"\1" + marker + rb"\2", data)
-    # The end of the data matches once or twice, and is no cell.
+    # The end of the data matches once or twice, but is not a cell.
     return marked.removesuffix(marker).removesuffix(marker)
 
 
 @lru_cache(maxsize=8)
 def _up_to_empty_cell(delimiter: str, is_single_column: bool) -> re.Pattern[bytes]:
-    """Return a pattern of all cells before the next empty one, and then of what ends that cell."""
+    """Return a pattern with two groups: all cells before the next empty one, and the delimiter or line
+    ending after it.
+    """
     escaped = re.escape(delimiter)
     blanks = "[" + " \t".replace(delimiter, "") + "]*+"
     end = rf"{escaped}|\r\n|\r|\n"

@@ -1,1 +1,5 @@
-"""The write path: rows to shards on their primaries, durable before they are acknowledged."""
+"""Executes INSERT, UPDATE and DELETE: builds rows, sends them to their primaries, and acknowledges them once durable.
+
+Start with `write_service.py`. `inserts.py` and `update_delete.py` execute the statements, `rows/` turns their values
+into complete rows, and `routing/` delivers the rows to shards.
+"""

@@ -1,7 +1,8 @@
-"""The new values that an UPDATE or ON CONFLICT DO UPDATE gives rows, computed from their newest versions.
+"""Applies the assignments of an UPDATE or ON CONFLICT DO UPDATE to the latest versions of rows.
 
-``o['a']['b'] = x`` sets a part: the objects above it are made if they are NULL; ``a[2] = x`` sets an element. The optimistic loop
-(:mod:`~cratepy.execution.writes.updater`) computes the same rows again whenever another writer was faster.
+``o['a']['b'] = x`` sets a sub-column, creating its parent objects if they are NULL, and ``a[2] = x`` sets an array
+element. The optimistic update loop (:mod:`~cratepy.execution.writes.updater`) recomputes a row whenever a concurrent
+write conflicts with it.
 """
 
 from __future__ import annotations
@@ -38,14 +39,17 @@ _PART: Final = re.compile(r"\['((?:[^']|'')*)'\]|\[(-?\d+)\]")
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """An assignment's place: a column, or a part of it."""
+    """The target of an assignment: a column, and a path of keys and array indexes inside it."""
 
     column: str
     path: tuple[str | int, ...]
 
 
 def target_of(name: str, layout: TableLayout) -> Target:
-    """``o['a'][1]`` → column ``o``, path ``a``, 1. A column whose own name has brackets is meant first."""
+    """Parse an assignment target such as ``o['a'][1]`` into the column ``o`` and the path ``('a', 1)``.
+
+    A column whose own name contains brackets takes precedence.
+    """
     found = _PART.search(name)
     if name in layout.position_by_name or found is None:
         return Target(name, ())
@@ -55,7 +59,7 @@ def target_of(name: str, layout: TableLayout) -> Target:
 
 
 def is_raw_target(name: str, layout: TableLayout) -> bool:
-    """Tell whether an assignment's values are raw, because the type of the column or key that it sets is guessed."""
+    """Return True if an assignment takes raw (uncast) values, because the type of its column or key is inferred."""
     target = target_of(name, layout)
     column = layout.find(target.column)
     keys = tuple(step for step in target.path if isinstance(step, str))
@@ -76,10 +80,11 @@ def changed_rows(
     *,
     has_older_nodes: bool = False,
 ) -> tuple[RowBlock, dict[str, DataType]]:
-    """The new rows, and the new type per column that must be added or grow first (then the rows are not complete).
+    """Apply assignments, generated columns and constraints to the current rows in ``image``.
 
-    ``others`` are columns that the expressions name besides the table's: of ``excluded``, results of subqueries.
-    ``assigned`` are the assignments' values if the caller has them already.
+    Return the new rows, and the new type of each column that must first be added or widened. If there are any such
+    columns, the rows are incomplete. ``others`` has the additional columns that the expressions read: ``excluded`` and
+    subquery results. ``assigned`` has the assignments' values if the caller has already computed them.
     """
     block = RowBlock(layout, count, dict(image), has_older_nodes=has_older_nodes)
     columns = {**image, **(others or {})}
@@ -116,12 +121,15 @@ def changed_rows(
 
 
 def _forget_earlier_conflicts(block: RowBlock, changes: Changes) -> None:
-    """Keep only the conflicts in what the statement assigns. The others were counted when they were written."""
+    """Keep only the type conflicts in values that the statement assigns.
+
+    The others were counted when they were written.
+    """
     targets = [target_of(item.name, block.layout) for item in changes.assignments]
     paths = [(one.column, *(step for step in one.path if isinstance(step, str))) for one in targets]
 
     def is_assigned(found: tuple[str, ...], reason: str) -> bool:
-        # A key without a sub-column is noted under its object.
+        # A key without a sub-column is recorded under its parent object.
         return any(
             found[: len(path)] == path or (reason != "other type" and found == path[:-1] and not is_typed(path))
             for path in paths
@@ -142,7 +150,10 @@ def _new_values(
     context: StatementContext,
     errors: dict[int, CrateError],
 ) -> list[pa.Array | list[Any]]:
-    """One array per assignment, or values if it has no type. Constants and columns never enter the engine."""
+    """Evaluate each assignment to an array, or to a list if its values are raw or untyped.
+
+    Constants and columns bypass the engine.
+    """
     pairs = list(zip(items, are_raw, strict=True))
     computed = tuple(item for item, is_raw in pairs if not _is_direct(item.expression, is_raw=is_raw))
     arrays = iter(evaluate(engine, computed, columns, count, context, errors))
@@ -168,34 +179,36 @@ def _new_values(
 
 
 def _is_direct(expression: Expression, *, is_raw: bool) -> bool:
-    """Tell whether the engine has nothing to do: for constants, and for columns whose types may have changed.
+    """Return True if an expression can bypass the engine: it is a constant, or a column whose type may have changed.
 
-    ``excluded.n`` has no type yet if the statement adds the column, and another one if the statement widens it.
+    ``excluded.n`` has no type yet if the statement adds the column, and a different type if the statement widens it.
     """
     return is_constant(expression) or (isinstance(expression, Column) and (is_raw or is_open(expression.type)))
 
 
 def _plain(array: pa.Array | list[Any], expression: Expression, layout: TableLayout) -> list[Any]:
-    """An assignment's values as SQL values."""
+    """Convert an assignment's values to a list of SQL values."""
     if isinstance(array, list):
         return array
     data_type = expression.type
     if is_open(data_type) and isinstance(expression, Column):
-        # What was proposed for a column that had no type when the statement was planned; it has one now.
+        # The column had no type when the statement was planned, but has one now.
         column = layout.find(expression.name)
         data_type = data_type if column is None else column.type
     return from_arrow(array, data_type) if array.type != pa.null() else [None] * len(array)
 
 
 def is_constant(expression: Expression) -> bool:
-    """Whether the value is the same for all rows and known without the engine."""
+    """Return True if the expression is a literal, a parameter or a subquery value, possibly cast, and so the same for
+    all rows.
+    """
     while isinstance(expression, Cast):
         expression = expression.argument
     return isinstance(expression, Literal | Parameter | SubqueryValue)
 
 
 def _with_parts(block: RowBlock, name: str, sets: list[tuple[tuple[str | int, ...], list[Any]]]) -> list[Any]:
-    """The values of a column with the parts set, which are told by their paths."""
+    """Return a column's values after applying assignments, each given as a path and one new value per row."""
     column = block.layout.find(name)
     stored = None if column is None else block.columns.get(column.oid)
     values: list[Any] = [None] * block.count
@@ -211,7 +224,7 @@ def _with_parts(block: RowBlock, name: str, sets: list[tuple[tuple[str | int, ..
 
 
 def _with_part(value: Any, path: tuple[str | int, ...], new_value: Any) -> Any:
-    """The value with the part replaced; the old value is not changed."""
+    """Return a copy of an object or array with the element at ``path`` replaced. The original is not modified."""
     if not path:
         return new_value
     step, rest = path[0], path[1:]
@@ -227,5 +240,5 @@ def _with_part(value: Any, path: tuple[str | int, ...], new_value: Any) -> Any:
     return parts
 
 
-#: Elements an array may have by setting one; PostgreSQL's MaxArraySize is of this order.
+#: The maximum length to which an element assignment may grow an array. PostgreSQL's MaxArraySize is of the same order.
 _ELEMENTS_MAX: Final = 1_000_000

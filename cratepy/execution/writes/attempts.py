@@ -1,8 +1,9 @@
-"""One part of a write, sent to the primary of its shard until it is known what became of it.
+"""Sends one shard batch to its primary, and retries until the outcome is known.
 
-If the routing is stale or the primary is gone, wait for a newer cluster state and try again, until ``WRITE_RETRY_TIMEOUT_S``, or
-``WRITE_MISSING_PRIMARY_S`` if nobody is opening it. What may have been done is repeated under its operation id, whichever copy is the
-primary by then: the id is in the shard's log. If nobody can say any more whether it was done, the error says so.
+If the routing is stale or the primary is gone, the write waits for a newer cluster state and tries again, for up to
+``WRITE_RETRY_TIMEOUT_S``, or ``WRITE_MISSING_PRIMARY_S`` if no node is opening the primary. A write that may already
+have been applied is resent with the same request id. The id is in the shard's translog, so the retry is idempotent
+whichever copy is the primary by then. If no copy can determine the outcome, the write fails with OutcomeUnknown.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where a shard's primary is, as far as this node knows."""
+    """The location and term of a shard's primary, according to this node's cluster state."""
 
     node_id: str
     allocation_id: str
@@ -53,7 +54,7 @@ class Target:
 
 
 class WriteRequests:
-    """Makes the requests for other nodes' primaries."""
+    """Builds the write requests for primaries on other nodes."""
 
     def __init__(self, cluster: ClusterService) -> None:
         self._cluster = cluster
@@ -62,7 +63,10 @@ class WriteRequests:
     def make(
         self, part: Part, target: Target, op_id: str, *, sent_ms_ago: int = 0, encoded: bytes | None = None
     ) -> ShardWrite:
-        """``encoded``: the rows as an earlier request had them, if that was for many."""
+        """Build the `ShardWrite` request for a shard batch.
+
+        ``encoded`` reuses the serialized Arrow rows of an earlier attempt.
+        """
         writes, schema = part.writes, None
         rows = writes.rows
         if isinstance(rows, PlainRow):
@@ -89,7 +93,7 @@ class WriteRequests:
 
 
 class Attempts:
-    """The attempts to write one part: one operation id, one deadline."""
+    """The retry loop for writing one shard batch. All attempts share one request id and one deadline."""
 
     def __init__(
         self,
@@ -102,7 +106,9 @@ class Attempts:
         op_id: str = "",
         sent_at: float | None = None,
     ) -> None:
-        """``sent_at``: somebody may have done it already, under this ``op_id``, since then."""
+        """Prepare the write. Pass ``op_id`` and ``sent_at`` if it was already sent at that time and may have been
+        applied.
+        """
         self._cluster = cluster
         self._primary = primary
         self._clock = clock
@@ -112,17 +118,22 @@ class Attempts:
         self._deadline = clock.monotonic() + limits.WRITE_RETRY_TIMEOUT_S
         self._pause_s = limits.WRITE_RETRY_FIRST_S
         self._master_seen = clock.monotonic()
-        #: When there was a primary last, or one that was being opened.
+        #: The last time that the shard had a primary, or one was being opened.
         self._primary_seen = clock.monotonic()
-        #: There is a primary, and fewer copies than ``write.wait_for_active_shards`` asks for.
+        #: True if the shard has a primary but fewer active copies than ``write.wait_for_active_shards`` requires.
         self._lacks_copies = False
         self._encoded: bytes | None = None
-        #: When it was sent first, if somebody may have executed it.
+        #: The time of the first attempt that may have been applied, or None if there was no such attempt.
         self._first_sent: float | None = None
         if sent_at is not None:
             self._mark_sent(sent_at)
 
     async def run(self) -> ShardWritten:
+        """Send the batch to the current primary until it replies, and return the reply.
+
+        Raises OutcomeUnknown if the write may have been applied but cannot be confirmed, and another CrateError if it
+        was not.
+        """
         while True:
             state = self._cluster.state
             routing = self._routing(state)
@@ -130,10 +141,10 @@ class Attempts:
             if target is not None or routing.opening is not None:
                 self._primary_seen = self._clock.monotonic()
             elif self._first_sent is not None:
-                raise self._unknown()  # No copy is left that could say whether it has it.
+                raise self._unknown()  # No shard copy is left that could know the outcome.
             if target is not None and self._first_sent is None:
                 self._lacks_copies = not has_enough_copies(routing, self._part.writes.definition)
-            # Without a master nobody can say what became of it: no other copy may lead.
+            # Without a master no replica can be promoted, so an in-doubt write cannot be resolved.
             is_known_soon = self._cluster.has_master or self._first_sent is None
             if target is not None and not self._lacks_copies and is_known_soon:
                 sent_at = self._clock.monotonic()
@@ -147,7 +158,7 @@ class Attempts:
                 except RequestTimeout:
                     self._mark_sent(sent_at)
                 except ShardFailed:
-                    # It may have been done by the copy that has failed. Another one is about to lead.
+                    # The failed copy may have applied the write. Another copy is about to be promoted.
                     if self._first_sent is None:
                         raise
             await self._wait_for_news(state)
@@ -182,6 +193,7 @@ class Attempts:
         return check_written(reply, self._part, target.node_id)
 
     async def _write_here(self, target: Target) -> ShardWritten:
+        """Write the batch to a primary on this node, wait until it is durable, and return the reply."""
         copy = self._primary.local_shard(self._part.writes.definition.uuid, self._part.shard, target.allocation_id)
         if not may_decide_writes(self._cluster, copy):
             raise StaleRouting(f"{copy} may not be the primary any more")
@@ -196,12 +208,16 @@ class Attempts:
         return written(result)
 
     def _mark_sent(self, at: float) -> None:
+        """Record the time of the first attempt that may have been applied."""
         if self._first_sent is None:
-            # A repeat is on its way for a moment, and must not look younger than it is when it arrives.
+            # A retry spends some time in transit, and must not appear younger than it is when it arrives.
             self._first_sent = at - limits.WRITE_REPEAT_MARGIN_S
 
     async def _wait_for_news(self, state: ClusterState) -> None:
-        """Until there is a newer cluster state, or a pause has passed (a broken connection comes back without one)."""
+        """Wait for a newer cluster state or for a backoff pause, or raise an error if the write has waited too long.
+
+        The pause is needed because a broken connection can recover without a new cluster state.
+        """
         now = self._clock.monotonic()
         self._master_seen = now if self._cluster.has_master else self._master_seen
         is_cut_off = now - self._master_seen >= limits.NO_MASTER_PATIENCE_S
@@ -234,7 +250,11 @@ class Attempts:
 
 
 def check_written(reply: ShardWritten, part: Part, node_id: str) -> ShardWritten:
-    """The reply if the shard has decided on the rows. Raises PeerUnavailable: it may have; StaleRouting: it has not."""
+    """Return a primary's reply if it has processed the rows, and otherwise raise the exception for its status.
+
+    PeerUnavailable means that the write may have been applied and should be resent, StaleRouting that it was not
+    applied, and OutcomeUnknown that the outcome cannot be determined.
+    """
     match reply.status:
         case "done":
             return reply
@@ -249,6 +269,7 @@ def check_written(reply: ShardWritten, part: Part, node_id: str) -> ShardWritten
 
 
 def unknown_outcome(part: Part) -> OutcomeUnknown:
+    """Return the error for a shard batch whose primary was lost with the write in flight."""
     return OutcomeUnknown(
         f"The node with the primary of [{part.writes.definition.name}][{part.shard}] went away with the write in flight; "
         "it may or may not have been done"
@@ -256,13 +277,13 @@ def unknown_outcome(part: Part) -> OutcomeUnknown:
 
 
 def has_enough_copies(routing: ShardRouting, definition: TableDefinition) -> bool:
-    """Whether ``write.wait_for_active_shards`` lets rows in."""
+    """Return True if the shard has as many active copies as ``write.wait_for_active_shards`` requires."""
     wanted = definition.settings.get(WAIT_FOR_ACTIVE) if definition.settings else None
     return wanted is None or wanted == "1" or has_active_copies(routing, wanted)
 
 
 def target_of(state: ClusterState, routing: ShardRouting) -> Target | None:
-    """None: there is no started primary on a node that is there."""
+    """Return the location of a shard's primary, or None if it has no started primary on a node in the cluster."""
     primary = routing.primary
     node = None if primary is None or primary.node_id is None else state.nodes.get(primary.node_id)
     if primary is None or node is None:

@@ -1,11 +1,11 @@
-"""A change of one row that is under way, without a task that waits for it.
+"""Defines single-row writes that are in flight without a task waiting for them.
 
-The row is in the log of a shard here, or on its way to the node that has the shard. Who began it is told the outcome once that is true
-on all disks it has to be on: a row count, or the error. Most rows need no more than that.
+The row is either in the translog of a local primary or on its way to a remote one. The caller's callback receives the
+outcome, a row count or an error, once it is durable on all required copies. That is all that most writes need.
 
-If the primary is lost meanwhile, the outcome is for a task to find out (:class:`Unsettled`). And sometimes nothing was done, and the
-statement has to be run in the general way, which waits and tries again: the node asked does not have the shard any more, or somebody
-else was faster.
+If the primary is lost in the meantime, the outcome is `InDoubt` and a task must resolve it. If nothing was written,
+because the remote node no longer has the shard or a concurrent write won, the statement must be run again on the
+general path, which waits and retries.
 """
 
 from __future__ import annotations
@@ -24,17 +24,18 @@ from cratepy.execution.writes.requests import ShardWritten
 from cratepy.records import dataclass
 from cratepy.storage.shard import Shard
 
-#: What the client is told: a row count or an error; None: nothing was done, run the statement in the general way.
+#: The result for the client: a row count or an error. None means that nothing was written and the general path must
+#: run.
 Told = int | CrateError | None
-#: What the client is told of a row that was written, or (True) refused.
+#: Maps whether the shard rejected the row (True) or wrote it (False) to the result for the client.
 OutcomeOf = Callable[[bool], Told]
-#: Finds out what became of the row. Raises CrateError.
+#: Determines the result of an in-doubt write. Raises CrateError.
 Settle = Callable[[], Awaitable[Told]]
 
 
 @dataclass(frozen=True, slots=True)
 class Unsettled:
-    """The primary was lost with the row: it may have been written, or not."""
+    """The outcome of a write whose primary was lost, so that it may or may not have been applied."""
 
     settle: Settle
 
@@ -44,24 +45,30 @@ Done = Callable[[Outcome], None]
 
 
 class BegunWrite(Protocol):
-    """See the module."""
+    """A single-row write in flight, which reports its outcome to a callback."""
 
     def when_done(self, done: Done) -> None:
-        """Call ``done`` on the event loop, perhaps at once. Only one may ask."""
+        """Register the only callback for the outcome. It is called on the event loop, possibly before this returns."""
 
 
 class LoggedRow:
-    """A row that is in the log of a shard here, or was refused: that, too, rests on what must not be lost after it was told."""
+    """A single-row write to a local primary that waits for durability.
+
+    A rejection waits too, because the row that caused it may not be durable yet.
+    """
 
     __slots__ = ("_done", "_primary", "_settle", "copy", "outcome", "position")
 
     def __init__(
         self, primary: PrimaryWriter, copy: Shard, position: int, outcome: int | CrateError, settle: Settle | None
     ) -> None:
-        """``settle``: None if no other copy could say what became of it."""
+        """Track a write up to translog ``position``.
+
+        ``resolve`` is None if no other shard copy could determine a lost outcome.
+        """
         self.copy = copy
         self.position = position
-        #: True once the position is durable.
+        #: Valid only once the position is durable.
         self.outcome = outcome
         self._primary = primary
         self._settle = settle
@@ -74,17 +81,18 @@ class LoggedRow:
             self.arrive(error)
 
     def arrive(self, failure: BaseException | None) -> None:
+        """Report the outcome once the position is durable, or report the write as in doubt if the wait failed."""
         if failure is None:
             self._done(self.outcome)
         elif self._settle is not None:
             self._done(Unsettled(self._settle))
         else:
-            assert isinstance(failure, CrateError), "of a disk"
+            assert isinstance(failure, CrateError), "a failed sync is reported as a CrateError"
             self._done(unconfirmed(failure))
 
 
 class SentRow:
-    """A row on its way to another node."""
+    """A single-row write that was sent to a primary on another node and waits for the reply."""
 
     __slots__ = ("_done", "_node_id", "_outcome_of", "_part", "_reply", "_settle")
 
@@ -114,13 +122,16 @@ class SentRow:
 
 
 async def run_again() -> None:
-    """To settle what was not written: the statement is run in the general way."""
+    """Return None, which makes the caller rerun the statement on the general path.
+
+    This resolves a write that changed nothing.
+    """
 
 
 async def run_at_once(begin: Callable[[], BegunWrite | None]) -> int | None:
-    """For a task that waits: how many rows were written. None: nothing was done, run the statement in the general way.
+    """Start a single-row write with ``begin``, wait for it in the calling task, and return its row count.
 
-    Raises CrateError.
+    Return None if nothing was written and the statement must run on the general path. Raises CrateError.
     """
     try:
         begun = begin()
@@ -140,7 +151,10 @@ async def run_at_once(begin: Callable[[], BegunWrite | None]) -> int | None:
 
 
 async def settled(outcome: Outcome) -> int | None:
-    """As :func:`run_at_once`, of what was told."""
+    """Return the row count of a pending write's outcome, first resolving it if it is in doubt, or raise its error.
+
+    Return None if nothing was written and the statement must run on the general path.
+    """
     told = await outcome.settle() if isinstance(outcome, Unsettled) else outcome
     if isinstance(told, CrateError):
         raise told

@@ -1,6 +1,8 @@
-"""Writes blocks of proposed rows: completes them, sends them to their shards, settles conflicts, and tells what became of each row.
+"""Writes blocks of new rows: completes them, sends them to their shards, handles duplicate keys, and reports each row's
+outcome.
 
-INSERT in all its forms, bulk requests and COPY FROM differ only in where rows come from and in what they do with a row that failed.
+All forms of INSERT, bulk requests and COPY FROM use this module. They differ only in where the rows come from and in
+how they treat a failed row.
 """
 
 from __future__ import annotations
@@ -43,14 +45,14 @@ from cratepy.storage.ids import ids_at
 
 DUPLICATE_WORDS = "A document with the same primary key exists already"
 
-#: Makes the target columns, on the thread that completes the rows, and adds rows that cannot be read to the errors it is
-#: given; again if the schema has to grow first.
+#: Produces the target columns on the thread that completes the rows, adding unreadable rows to the given errors. It is
+#: called again if the schema has to change first.
 ReadColumns: TypeAlias = Callable[[dict[int, CrateError]], Sequence[TargetValues]]
 
 
 @dataclass(slots=True)
 class BlockOutcome:
-    """What became of ``count`` rows: written, skipped (ON CONFLICT DO NOTHING), or failed."""
+    """The outcome of inserting ``count`` rows. Each was written, skipped (ON CONFLICT DO NOTHING) or failed."""
 
     count: int
     layout: TableLayout
@@ -64,7 +66,7 @@ class BlockOutcome:
 
 
 class BlockWriter:
-    """Writes blocks of proposed rows."""
+    """Builds complete rows from the target columns of an insert, and writes them to their shards."""
 
     def __init__(
         self,
@@ -104,9 +106,9 @@ class BlockWriter:
         errors: dict[int, CrateError] | None = None,
         absent: Mapping[str, Sequence[int]] | None = None,
     ) -> RowBlock:
-        """The completed rows; the schema has grown by their new keys.
+        """Build complete rows from the target columns, first extending the table's schema with any new columns or keys.
 
-        ``errors`` are rows that failed before; ``absent`` are the rows that do not name a target, by target.
+        ``errors`` has the rows that have already failed, and ``absent`` has, for each target, the rows that omit it.
         """
         block, _ = await self._build(
             program, lambda _: columns, count, context, is_raw=is_raw, errors=errors, absent=absent, begins=False
@@ -123,11 +125,12 @@ class BlockWriter:
         is_raw: bool,
         only_if_new: bool = False,
     ) -> tuple[RowBlock, Begun | None]:
-        """:meth:`build`; if no row has failed, and all belong to this node, they are given to their shards. With
-        ``only_if_new`` none is if one of their keys may exist.
+        """Build complete rows like `build`, and on the same thread write them to their shards if all are valid and
+        local.
 
-        That is one thread to wait for instead of two, and ``read`` makes the columns on the same. :meth:`write` must follow
-        in any case.
+        Return the block and the started write, or None in its place if nothing was written. With ``only_if_new``,
+        nothing is written if one of the keys may exist. This saves a thread switch, and ``read`` runs on that thread
+        too. The caller must call `write` afterwards in either case.
         """
         return await self._build(
             program, read, count, context, is_raw=is_raw, errors=None, absent=None, begins=True, only_if_new=only_if_new
@@ -187,7 +190,7 @@ class BlockWriter:
         raise VersionConflict(f"Other writers changed the columns of {program.table} again and again")
 
     async def _place(self, block: RowBlock) -> None:
-        """Find the shards of the good rows of a partitioned table; the partitions are made that are not there yet."""
+        """Assign each valid row of a partitioned table to its shard, creating missing partitions."""
         for _ in range(limits.DYNAMIC_ROUNDS_MAX):
             missing = place_rows(block, self._cluster.state)
             if not missing:
@@ -205,7 +208,7 @@ class BlockWriter:
         *,
         is_raw: bool,
     ) -> dict[str, DataType]:
-        """Complete the block; or, if columns must be added or grow first, give their types back."""
+        """Complete the block's rows. If columns must first be added or widened, return their new types instead."""
         grown: dict[str, DataType] = {}
         told = {field.name: field.type for field in program.new_columns}
         for name, values in zip(program.targets, read(block.errors), strict=True):
@@ -218,6 +221,9 @@ class BlockWriter:
     def _fill_and_begin(
         self, fill: Callable[[], dict[str, DataType]], program: WriteProgram, block: RowBlock, *, only_if_new: bool
     ) -> tuple[dict[str, DataType], Begun | None]:
+        """Complete the block with ``fill``, and write it to local shards if it needs no schema change and has no
+        errors.
+        """
         grown = fill()
         if grown or block.errors or place_rows(block, self._cluster.state):
             return grown, None
@@ -235,7 +241,10 @@ class BlockWriter:
         wants_rows: bool = False,
         begun: Begun | None = None,
     ) -> BlockOutcome:
-        """Write the good rows of a completed block; bad ones are errors of the outcome already."""
+        """Write the valid rows of a completed block, handle duplicate keys, and return the outcome of every row.
+
+        The outcome includes the errors that the block already has.
+        """
         if begun is None:
             await self._place(block)
         outcome = BlockOutcome(block.count, block.layout, dict(block.errors))
@@ -279,17 +288,17 @@ class BlockWriter:
                     self._conflicts.add(block, outcome.errors.keys() | outcome.skipped)
                 return outcome
             if dropped:
-                # Their partition was dropped before they were written: they begin a new one.
+                # Their partition was dropped before they were written, so create it again.
                 await self._place(block)
                 shards = block.shards if good is None else block.shards[good]
-            # Others were deleted by somebody else since the insert was refused: insert again.
+            # The conflicting rows were deleted concurrently after the insert was rejected, so insert again.
             pending = sorted([*gone, *dropped])
             rows = batch.take(pa.array(pending, type=pa.int64()))
             writes = _writes_of(program, block, rows, ids_at(ids, pending), shards[np.asarray(pending)])
         raise VersionConflict(f"Rows of {program.table} were deleted by other writers again and again")
 
     def _is_dropped(self, error: CrateError, writes: RowWrites, row: int) -> bool:
-        """Whether the row was not written because its partition has been dropped."""
+        """Return True if a row's error is due to its partition having been dropped."""
         if not isinstance(error, ShardFailed):
             return isinstance(error, PartitionUnknown)
         try:
@@ -311,7 +320,10 @@ class BlockWriter:
         outcome: BlockOutcome,
         wants_rows: bool,
     ) -> list[int]:
-        """Rows whose key exists: an error, skipped, or changed. Gives back those that exist no more."""
+        """Fail, skip or update the rows whose key already exists, according to ON CONFLICT.
+
+        Return the rows whose conflicting row has since been deleted, which must be inserted again.
+        """
         conflict = program.conflict
         if conflict is None:
             outcome.errors.update({places[i]: DuplicateKey(DUPLICATE_WORDS) for i in duplicates})
@@ -364,7 +376,10 @@ def _writes_of(
 
 
 def _proposed(program: WriteProgram, layout: TableLayout, rows: pa.RecordBatch) -> dict[int, pa.Array]:
-    """The columns of ``excluded``, those that were new when the statement was planned under their ids of then, too."""
+    """Return the columns of ``excluded`` by oid.
+
+    Columns that were new at planning time also appear under their provisional ids.
+    """
     proposed = {column.oid: rows.column(i) for i, column in enumerate(layout.columns)}
     for place, new in enumerate(program.new_columns):
         position = layout.position_by_name.get(new.name)
@@ -384,10 +399,11 @@ def _keep_written(
     errors: dict[int, CrateError],
     versions: Sequence[tuple[int, int, int] | None],
 ) -> None:
+    """Add the rows that were written, with their versions, to the outcome for RETURNING."""
     done = [row for row in range(len(writes.ids)) if row not in refused and row not in errors]
     if not done or writes.rows is None:
         return
-    assert isinstance(writes.rows, pa.RecordBatch), "blocks are written as they are"
+    assert isinstance(writes.rows, pa.RecordBatch), "a block is always written as a record batch"
     batch = writes.rows.take(pa.array(done, type=pa.int64()))
     outcome.pieces.append(
         WrittenRows(
@@ -400,6 +416,10 @@ def _keep_written(
 
 
 def first_error(errors: dict[int, CrateError]) -> CrateError:
-    """The error of the first row that has one; but if it is not known whether a row was written, the client has to hear that."""
+    """Return the error to report for a set of failed rows: an OutcomeUnknown if there is one, and otherwise the first
+    row's.
+
+    The client must always learn that a row may have been written.
+    """
     unknown = (error for error in errors.values() if isinstance(error, OutcomeUnknown))
     return next(unknown, errors[min(errors)])

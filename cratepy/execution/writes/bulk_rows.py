@@ -1,6 +1,6 @@
-"""What an INSERT or UPDATE writes that is run once for each row of parameters.
+"""Evaluates the values of a bulk INSERT or UPDATE, which runs once for each row of parameters.
 
-Parameters come in columns and stay so: what a plan does with one is done to all of them at once. See
+Parameters stay in columnar form, so each expression is evaluated for all rows at once. See
 :mod:`cratepy.model.parameter_columns`.
 """
 
@@ -45,9 +45,11 @@ def bulk_columns(
     context: StatementContext,
     refused: dict[int, CrateError],
 ) -> tuple[list[TargetValues], dict[int, CrateError]]:
-    """Return the target columns of all rows of parameters, and the rows with a value that cannot be converted.
+    """Return the target columns of a bulk INSERT for all parameter rows, and the errors of rows with unconvertible
+    values.
 
-    A row with an object that cannot be cast is added to ``refused`` instead: it never fails the whole request.
+    A row with an object that cannot be cast is added to ``refused`` instead, because that never fails the whole
+    request.
     """
     given, items = columns_of_rows(parameter_rows), len(parameter_rows)
     _check_parameters([expression for row in plan.rows or () for expression in row], len(given))
@@ -57,7 +59,7 @@ def bulk_columns(
     width = len(plan.rows)
     bulk = _Bulk(given, items, engine, context, {}, {})
     raw = raw_targets(plan, layout)
-    # Objects and the values of guessed columns are lists, which are fitted to their types later.
+    # Objects and the values of inferred columns stay as lists, and are fitted to their types later.
     rows = [
         [
             bulk.raw_column(expression) if name in raw else bulk.column(expression, layout.column(name).type)
@@ -93,9 +95,10 @@ def bulk_values(
     engine: Engine,
     context: StatementContext,
 ) -> tuple[list[TargetValues], dict[int, CrateError]]:
-    """Compute expressions for all parameter rows, and find the rows with a value that cannot be converted.
+    """Evaluate expressions for all parameter rows. Return one column each, and the errors of rows with unconvertible
+    values.
 
-    The result of an expression is a list of raw values where ``are_raw`` says so, and otherwise an array of its type.
+    A column is a list of raw values where ``are_raw`` is True, and otherwise an array of the expression's type.
     """
     errors: dict[int, CrateError] = {}
     bulk = _Bulk(columns_of_rows(parameter_rows), len(parameter_rows), engine, context, errors, errors)
@@ -114,7 +117,9 @@ def bulk_values(
 
 @dataclass(frozen=True, slots=True)
 class _Bulk:
-    """Rows of parameters, and what went wrong with them."""
+    """Evaluates expressions over the parameter columns of a bulk request, and collects the errors of
+    individual rows.
+    """
 
     given: Sequence[ParameterColumn]
     count: int
@@ -125,7 +130,7 @@ class _Bulk:
     refused: dict[int, CrateError]
 
     def column(self, expression: Expression, data_type: DataType) -> TargetValues:
-        """An expression for a column of the type, for all rows of parameters."""
+        """Evaluate an expression for all parameter rows, as values for a column of the given type."""
         match expression:
             case Literal() if holds_objects(data_type):
                 return [expression.value] * self.count
@@ -147,7 +152,10 @@ class _Bulk:
                 return from_arrow(array, expression.type) if holds_objects(data_type) else at_rest(array, data_type)
 
     def raw_column(self, expression: Expression) -> TargetValues:
-        """Return an expression's raw values for a column whose type is guessed. Plain numbers may be an array."""
+        """Evaluate an expression for all parameter rows, as raw values for a column of inferred type.
+
+        Simple numeric parameters may be returned as an array.
+        """
         match expression:
             case Literal():
                 return [raw_value(expression.value, expression.type)] * self.count
@@ -164,15 +172,20 @@ class _Bulk:
         return [raw_value(value, expression.type) for value in values] if is_numeric else values
 
     def _is_converted(self, parameter: Parameter, data_type: DataType) -> bool:
-        """Whether a cast of the parameter is its conversion, which needs no engine: JSON has one kind of number, and no times."""
+        """Return True if casting the parameter to the type is the same as converting its raw values, which needs no
+        engine.
+
+        Such casts are common because JSON has only one number type and no timestamps.
+        """
         if parameter.type.kind == "text" and data_type.is_timestamp:
             return all_exact(values_of_column(self.given[parameter.index]), "text")
         return _is_plain(parameter.type) and _is_plain(data_type)
 
     def _computed(self, expression: Expression) -> pa.Array:
+        """Evaluate an expression for all parameter rows with the engine, and return an array."""
         named = {part.index: part.type for part in subexpressions(expression) if isinstance(part, Parameter)}
         if not named:
-            # A random value or a new id is another one in each row.
+            # A volatile expression, such as a random value or a new id, differs in each row.
             values = [
                 values_of((expression,), self.context)[0] for _ in range(self.count if is_volatile(expression) else 1)
             ]
@@ -190,6 +203,7 @@ def _is_plain(data_type: DataType) -> bool:
 
 
 def _check_parameters(expressions: Sequence[Expression], given: int) -> None:
+    """Raise SQLParseError if an expression refers to a parameter beyond the ``given`` number of values."""
     for expression in expressions:
         for part in subexpressions(expression):
             if isinstance(part, Parameter) and part.index >= given:

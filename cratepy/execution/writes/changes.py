@@ -1,7 +1,7 @@
-"""Executes UPDATE and DELETE: finds rows, and changes or removes each under the version it has now.
+"""Executes UPDATE and DELETE: finds the rows, then changes or deletes the current version of each.
 
-The search may be old (it sees the last refresh), the optimistic loop behind it never is. Bulk requests that address rows by key and set
-constants are gathered into one pass; all others run one after the other.
+The search sees only the last refresh, but the optimistic loop that follows always uses the latest version. Bulk
+requests that address rows by key and assign constants run in a single pass. Other bulk requests run one item at a time.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ from cratepy.storage.stored_subcolumns import shred
 
 
 class Changer:
-    """Executes UpdatePlans and DeletePlans."""
+    """Executes UPDATE and DELETE statements, singly and in bulk."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Changer:
     # --- statements --------------------------------------------------------------------------------------------------
 
     async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
-        """Execute the plan; the Result counts the rows changed or has RETURNING's rows."""
+        """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""
         single = await run_at_once(lambda: self.update_nowait(plan, context))
         if single is not None:
             return Result(rowcount=single)
@@ -112,17 +112,23 @@ class Changer:
         return Result(rowcount=changed)
 
     def update_nowait(self, plan: UpdatePlan, context: StatementContext) -> BegunWrite | None:
-        """A row that a key names, without waiting for anything; None: nothing was done, see :meth:`update`."""
+        """Start a single-row UPDATE by key without waiting.
+
+        Return None if nothing was done and `update` must be used.
+        """
         return self._singles.begin_update(plan, self._layout(plan), context)
 
     def delete_nowait(self, plan: DeletePlan, context: StatementContext) -> BegunWrite | None:
-        """As :meth:`update_nowait`."""
+        """Start a single-row DELETE by key without waiting.
+
+        Return None if nothing was done and `delete` must be used.
+        """
         if plan.drops_partitions:
             return None
         return self._singles.begin_delete(plan, self._layout(plan), context)
 
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
-        """Execute the plan; RETURNING gives the rows as they were."""
+        """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were."""
         single = await run_at_once(lambda: self.delete_nowait(plan, context))
         if single is not None:
             return Result(rowcount=single)
@@ -134,7 +140,7 @@ class Changer:
         read_by_key = key_read(plan.find)
         async for found in self._find(plan, context):
             candidates = await self._candidates(plan, found)
-            # A key means whatever row has it now; a search or RETURNING means the row that was seen.
+            # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
             is_by_key = read_by_key is not None and read_by_key.filter is None and not plan.returning
             outcome = await self._delete(candidates, context, is_by_key=is_by_key and not plan.expects_version)
             deleted += len(outcome.written)
@@ -154,7 +160,11 @@ class Changer:
         return Result(rowcount=deleted)
 
     def _lost_version_to_resize(self, plan: UpdatePlan | DeletePlan, before: ClusterState) -> bool:
-        """Whether the row may look changed only because a resize gave it another ``_seq_no`` between its read and its write."""
+        """Return True if a statement that expects a ``_seq_no`` may have missed its row only because of a concurrent
+        resize.
+
+        A resize gives rows new sequence numbers.
+        """
         state = self._cluster.state
         if not plan.expects_version or state is before:
             return False
@@ -162,7 +172,10 @@ class Changer:
         return any(uuid in before.tables and successor(state, uuid) is not None for uuid in entries)
 
     async def _drop_partitions(self, plan: DeletePlan, context: StatementContext) -> Result:
-        """Drop the partitions that the WHERE means; nobody counts their rows. Raises OperationOnInaccessibleRelation for blocked ones."""
+        """Execute a DELETE by dropping the whole partitions that its WHERE matches. The row count is unknown.
+
+        Raises OperationOnInaccessibleRelation if a partition has a table block.
+        """
         scan, state = plan.find.phases[0].relation, self._cluster.state
         assert isinstance(scan, Scan)
         found = whole_partitions(state, scan, context)
@@ -173,7 +186,10 @@ class Changer:
         return Result(rowcount=UNKNOWN_ROWS)
 
     async def _delete(self, candidates: Candidates, context: StatementContext, *, is_by_key: bool) -> UpdateOutcome:
-        """Delete the rows; one that changed since it was seen is looked at again, and is a piece of the outcome then."""
+        """Delete the candidate rows, rechecking the WHERE for any that changed since the search saw them.
+
+        Rows that were re-read and then deleted are added to the outcome's ``pieces`` for RETURNING.
+        """
         outcome = UpdateOutcome()
         pending = list(range(len(candidates.ids)))
         expected: dict[int, tuple[int, int]] = {}
@@ -223,7 +239,10 @@ class Changer:
     # --- finding -----------------------------------------------------------------------------------------------------
 
     async def _find(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> Any:
-        """The rows meant, in blocks. An async generator; only this module iterates it, to its end or its error."""
+        """Yield the rows that the statement's WHERE matches, in `FoundRows` batches.
+
+        Only this module iterates this async generator, and always until it ends or fails.
+        """
         if key_read(plan.find) is not None:
             rows = await self._key_reads.find(plan.find, context)
             if not rows:
@@ -251,6 +270,7 @@ class Changer:
             await batches.aclose()
 
     async def _candidates(self, plan: UpdatePlan | DeletePlan, found: FoundRows) -> Candidates:
+        """Combine found rows with their shards and the recheck condition, as input for the optimistic loop."""
         definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         results: dict[int, pa.Array] = {}
         if isinstance(plan, UpdatePlan):
@@ -267,7 +287,11 @@ class Changer:
         )
 
     async def _shards(self, definition: TableDefinition, found: FoundRows) -> list[int]:
-        """The shard of every row: by its id, by the first part of a composite id, by its column, or by asking all."""
+        """Return the shard of each found row.
+
+        It is derived from the id, the first component of a composite id or the routing column, or else found by asking
+        all shards.
+        """
         layout = self._layouts.of(definition)
         if layout.partitioned_by:
             return self._places(layout, found)
@@ -282,7 +306,11 @@ class Changer:
         return await self._probe(definition, found.ids)
 
     def _places(self, layout: TableLayout, found: FoundRows) -> list[int]:
-        """In a partitioned table: by the key, which has the partition's values, or by the columns, which the search gave then."""
+        """Return the shard key of each found row of a partitioned table.
+
+        It is derived from the primary key, which includes the partition values, or else from columns that the search
+        returned.
+        """
         definition, state = layout.definition, self._cluster.state
         if layout.key:
             return [place_of_id(state, definition, row_id) for row_id in found.ids]
@@ -297,7 +325,11 @@ class Changer:
         ]
 
     async def _probe(self, definition: TableDefinition, ids: Sequence[str]) -> list[int]:
-        """A table without key that routes by a column: the id does not tell the shard, so all are asked."""
+        """Find the shard of each id by reading it from all shards.
+
+        This is needed for a table that has no primary key and routes by a column, so that the id does not determine the
+        shard.
+        """
         count = definition.shards
         rows = await self._reader.read(
             definition, [row_id for row_id in ids for _ in range(count)], list(range(count)) * len(ids), ("_seq_no",)
@@ -305,7 +337,7 @@ class Changer:
         shards = []
         for start in range(0, len(rows), count):
             holders = [shard for shard in range(count) if rows[start + shard] is not None]
-            # A row that is gone is looked for, and not found, in shard 0.
+            # A row that no longer exists is assigned to shard 0, where it will be reported missing.
             shards.append(holders[0] if holders else 0)
         return shards
 
@@ -322,9 +354,11 @@ class Changer:
         *,
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
-        """One item per parameter row; a key that finds nothing is the error DocumentMissing.
+        """Execute an UPDATE for each parameter row and return one item per row. A key that matches nothing gives
+        DocumentMissing.
 
-        With ``stops_at_error`` rows behind the first other error are not changed, and their items mean nothing or are left out.
+        With ``stops_at_error``, rows after the first other error are not changed, and their items are meaningless or
+        omitted.
         """
         values = [item.expression for item in plan.assignments]
         if not is_by_one_key(plan) or not all(is_constant(value) and not is_open(value.type) for value in values):
@@ -349,7 +383,10 @@ class Changer:
         *,
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
-        """As :meth:`update_bulk`; a row that a key names is deleted whatever is in it, so that only its shard can fail."""
+        """Execute a DELETE for each parameter row and return one item per row, like `update_bulk`.
+
+        A delete by key does not depend on the row's content, so only a shard failure can fail it.
+        """
         if not is_by_one_key(plan):
             items = await one_by_one(self.delete, plan, context, parameter_rows, stops_at_error=stops_at_error)
             return _with_missing(plan, items, context, parameter_rows)
@@ -359,13 +396,17 @@ class Changer:
     def _keys(
         self, plan: UpdatePlan | DeletePlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
     ) -> tuple[list[str], Candidates]:
-        """The one key of every parameter row. A key with a NULL finds nothing; its id is one that no row has."""
+        """Return the row id addressed by each parameter row, and the same rows as candidates.
+
+        A key that contains NULL matches nothing, and gets an id that no row has.
+        """
         ids, shards = self._key_reads.keys_of_rows(plan.find, context, parameter_rows)
         definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         return ids, Candidates(definition=definition, ids=ids, shards=shards)
 
 
 def _items(ids: list[str], outcome: UpdateOutcome) -> list[BulkItem]:
+    """Convert the outcome of a bulk write by key to one item per id. An id that was not found gives DocumentMissing."""
     items = []
     for position, row_id in enumerate(ids):
         if position in outcome.written:
@@ -383,7 +424,10 @@ def _with_missing(
     context: StatementContext,
     parameter_rows: Sequence[Sequence[Any]],
 ) -> list[BulkItem]:
-    """Rows addressed by key that were not there are errors, as in CrateDB; a search that finds nothing is not."""
+    """Turn the bulk items that addressed a missing row by key into DocumentMissing errors, as CrateDB does.
+
+    A search that finds nothing is not an error.
+    """
     read = key_read(plan.find)
     if read is None or plan.expects_version or read.filter is not None or not read.keys:
         return items
@@ -397,7 +441,7 @@ def _with_missing(
 
 
 def _column_texts(found: FoundRows, layout: TableLayout, oid: int, leaf: Subcolumn | None) -> list[str | None]:
-    """The key texts of a column that the search gave, or of a part of it."""
+    """Return the key strings of a column that the search returned, or of its sub-column ``leaf``."""
     array, data_type = found.columns[oid], layout.by_oid[oid].type
     if leaf is not None:
         array, data_type = shred(at_rest(array, data_type), [leaf])[0], leaf.type
@@ -405,7 +449,7 @@ def _column_texts(found: FoundRows, layout: TableLayout, oid: int, leaf: Subcolu
 
 
 def _first_part(id: str) -> str:
-    """The CLUSTERED BY value's text at the start of a composite id."""
+    """Decode the first component of a composite row id, which is the CLUSTERED BY value as a string."""
     data = base64.b64decode(id)
     length = shift = 0
     place = 1
@@ -419,6 +463,7 @@ def _first_part(id: str) -> str:
 
 
 def _told(errors: dict[int, CrateError], *, changed: int) -> CrateError:
+    """Return the first error of a failed statement, adding the number of rows already changed to its message."""
     error = first_error(errors)
     if changed == 0 or isinstance(error, UnsupportedFeature):
         return error

@@ -1,7 +1,8 @@
-"""The first step of a write in columns: what a statement gives a column, as the column has it.
+"""Coerces the values that a statement supplies to the types of their columns. This is the first step of a columnar
+write.
 
-A column that the table does not have, and one whose type does not hold the values yet, has to be added or grow first: then its type is told
-instead, and the caller comes again with a newer layout.
+If a column does not exist, or its type cannot hold the values yet, the required type is reported instead. The caller
+then changes the schema and retries with the new layout.
 """
 
 from __future__ import annotations
@@ -31,11 +32,13 @@ def coerce_column(
     *,
     is_raw: bool,
 ) -> None:
-    """The column into the block, or the type that it must have first into ``grown``.
+    """Coerce one target's values and store them in the block, or record in ``grown`` the type that the column needs
+    first.
 
-    ``told``: the type of the values if the column was new, or of another type, when the statement was planned; undefined if they must tell. A
-    new column without a value in any row is not made. ``is_raw``: lists may be of other types than the column.
-    Lists for a column whose type is guessed always hold raw values, see :mod:`cratepy.functions.exact_values`.
+    ``source_type`` is the type of the values if the column was new, or had another type, at planning time. If it is
+    undefined, the type is inferred from the values. A new column with only NULLs is not created. ``is_raw`` means that
+    lists may hold values of other types than the column's. Lists for a column of inferred type always hold raw values;
+    see :mod:`cratepy.functions.exact_values`.
     """
     column = block.layout.find(name)
     if column is not None and holds_objects(column.type):
@@ -68,7 +71,7 @@ def coerce_column(
 def _cast_column(
     block: RowBlock, data_type: DataType, values: TargetValues, told: DataType | None, *, is_raw: bool
 ) -> pa.Array:
-    """Return the values as those of a declared type."""
+    """Cast values to a column's declared type, and return them as an array in the storage representation."""
     if told is not None:
         # The column was declared after the statement had been planned.
         values = [str(value) if type(value) is Decimal else value for value in raw_values(values, told, data_type)]
@@ -80,7 +83,11 @@ def _cast_column(
 
 
 def _type_of_new(block: RowBlock, name: str, values: list[Any], told: DataType) -> DataType:
-    """The type of a column that the table does not have; undefined if no row has a value."""
+    """Infer the type of a new or still untyped column from its values. Return the undefined type if no valid row has a
+    value.
+
+    Raises an error if the table is strict or the name is invalid.
+    """
     is_new = block.layout.find(name) is None
     if is_new:
         if block.layout.definition.column_policy == "strict":

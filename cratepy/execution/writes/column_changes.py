@@ -31,10 +31,11 @@ def find_column_conflict(
     targets: Iterable[str] = (),
     defaults: Iterable[Item] = (),
 ) -> VersionConflict | None:
-    """Return the error of a statement that was compiled for the ``planned`` columns, or None if it can go on.
+    """Return an error if a column that a statement uses was dropped or renamed since planning, and None otherwise.
 
-    The statement writes ``targets`` and the columns that ``computed`` items are named after, and it reads the columns
-    in the expressions of those items. The default of a dropped column is no conflict: it is simply not applied.
+    ``planned`` are the table's columns at planning time. The statement writes ``targets`` and the columns that
+    ``computed`` items are named after, and reads the columns in those items' expressions. The default of a dropped
+    column is not a conflict; it is simply not applied.
     """
     if planned is layout.columns:
         return None
@@ -54,9 +55,11 @@ def find_column_conflict(
 def find_cut_fractions(
     items: Collection[Item], columns: Mapping[int, pa.Array], layout: TableLayout, errors: dict[int, CrateError]
 ) -> None:
-    """Add errors for the rows in which the items would read a fraction from what they take for an integer.
+    """Add an error for each row in which an expression would read a fraction from a column that it was compiled to read
+    as an integer.
 
-    The column or key was widened after the statement had been compiled. ``columns`` are by id; those of ``excluded`` are negative.
+    This happens when a column or key is widened after compilation. ``columns`` are keyed by id, with negative ids for
+    ``excluded``.
     """
     for column_id, planned in columns_of(items).items():
         current, array = layout.by_oid.get(abs(column_id)), columns.get(column_id)
@@ -73,13 +76,16 @@ def find_cut_fractions(
 
 
 def restart_if_widened(error: CrateError, planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> None:
-    """Have a statement that has failed and written nothing compiled again, if a widening may be the reason."""
+    """Raise StaleRouting, to force recompilation, if a concurrent widening of a column may have caused ``error``.
+
+    Call this only if the statement has written nothing.
+    """
     if isinstance(error, VersionConflict) and has_widened(planned, layout):
         raise StaleRouting(error.message) from error
 
 
 def has_widened(planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> bool:
-    """Tell whether one of the planned columns, or a key of one, has been widened since."""
+    """Return True if one of the planned columns, or one of its keys, has been widened since planning."""
     return any(find_widened(old.type, layout.by_oid.get(old.oid, old).type) for old in planned)
 
 
@@ -88,6 +94,7 @@ def _is_text(expression: Expression) -> TypeGuard[Literal]:
 
 
 def _has_fraction(value: Any, keys: Keys) -> bool:
+    """Return True if the value at the path ``keys``, or any array element there, is a non-integral float."""
     if isinstance(value, list):
         return any(_has_fraction(item, keys) for item in value)
     if keys:
@@ -96,7 +103,10 @@ def _has_fraction(value: Any, keys: Keys) -> bool:
 
 
 def column_conflict(name: str, change: str) -> VersionConflict:
-    """Return the error for a column that another statement has changed; ``change`` is the verb phrase."""
+    """Return the error for a column that another statement has changed.
+
+    ``change`` is a verb phrase such as "was dropped".
+    """
     return VersionConflict(f'Column "{name}" {change} while the statement was running')
 
 

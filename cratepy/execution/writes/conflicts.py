@@ -1,6 +1,6 @@
-"""Counts the values that this node's writes have kept in objects although no sub-column holds them.
+"""Counts the values that this node's writes have stored in objects although no sub-column can hold them.
 
-There is at most one counter for each reason and each column or key of a table, so the schemas bound the memory.
+There is at most one counter per reason and column or key of a table, so the schemas bound the memory use.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class ConflictCounts:
         self._entries: dict[tuple[str, int, Keys, str], ConflictEntry] = {}
 
     def add(self, block: RowBlock, unwritten: Container[int]) -> None:
-        """Count the conflicts of a block, except those of the rows that were not written."""
+        """Add a block's object type conflicts to the counters, ignoring the rows in ``unwritten``."""
         uuid, now_ms = block.layout.definition.uuid, self._clock.wall_ms()
         for (name, keys, reason), rows in block.conflicts.items():
             count = sum(row not in unwritten for row in rows)
@@ -46,5 +46,5 @@ class ConflictCounts:
             self._entries = {key: entry for key, entry in self._entries.items() if key[0] not in dropped}
 
     def entries(self) -> Sequence[ConflictEntry]:
-        """Return the counters as they are now. Any thread may call this."""
+        """Return a snapshot of the counters. Any thread may call this."""
         return list(self._entries.values())

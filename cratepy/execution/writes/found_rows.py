@@ -1,4 +1,6 @@
-"""Rows that a search found for an UPDATE or DELETE: in parts small enough to be in memory as whole rows, and as rows of RETURNING."""
+"""Holds the rows that a search found for an UPDATE or DELETE, slices them to bound memory, and converts them for
+RETURNING.
+"""
 
 from __future__ import annotations
 
@@ -19,31 +21,38 @@ from cratepy.records import dataclass
 
 @dataclass(slots=True)
 class FoundRows:
-    """Rows a search found: identity, the version seen, and the other columns of the search (in flight, by column id)."""
+    """Rows that a search found: their ids, the (seq_no, primary term) seen, and the search's other columns by column
+    id.
+
+    The columns are in the execution representation.
+    """
 
     ids: list[str] = field(default_factory=list)
     seen: list[tuple[int, int]] = field(default_factory=list)
     columns: dict[int, pa.Array] = field(default_factory=dict)
 
     def part(self, start: int, rows: int) -> FoundRows:
-        """So many of the rows, from one on."""
+        """Return ``rows`` of the rows, starting at index ``start``."""
         columns = {key: array.slice(start, rows) for key, array in self.columns.items()}
         return FoundRows(self.ids[start : start + rows], self.seen[start : start + rows], columns)
 
     def computed(self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]) -> dict[int, pa.Array]:
-        """The ``columns`` that are none of the table, at rest: results of subqueries."""
+        """Return the found columns that are not table columns (subquery results), in the storage representation."""
         stored = {column.oid for column in table}
         types = {column.id: column.type for column in columns}
         return {key: at_rest(array, types[key]) for key, array in self.columns.items() if key not in stored}
 
 
 class Pace:
-    """How many rows an UPDATE has in memory at once: as many as are about ``UPDATE_BYTES``, judged by those before."""
+    """Chooses how many rows an UPDATE holds in memory at once: about ``UPDATE_BYTES``, estimated from the previous
+    batch.
+    """
 
     def __init__(self) -> None:
         self._rows = limits.UPDATE_FIRST_ROWS
 
     def parts(self, found: FoundRows) -> Iterator[FoundRows]:
+        """Yield slices of the found rows, each sized by the current estimate."""
         start = 0
         while start < len(found.ids):
             rows = self._rows
@@ -51,18 +60,22 @@ class Pace:
             start += rows
 
     def note(self, rows: int, size: int) -> None:
+        """Update the batch size, given that ``rows`` rows took ``size`` bytes."""
         if rows:
             self._rows = max(1, min(limits.WRITE_BATCH_ROWS, limits.UPDATE_BYTES * rows // max(size, 1)))
 
 
 def piece_of_found(found: FoundRows, places: list[int], layout: TableLayout) -> WrittenRows:
-    """The deleted rows as they were seen, for RETURNING; the search has given every system column that it reads."""
+    """Return the found rows at the given indexes, as the search saw them, for the RETURNING of a DELETE.
+
+    The search has already supplied every system column that RETURNING reads.
+    """
     rows = pa.array(places, type=pa.int64())
     columns = {}
     for key, array in found.columns.items():
         if key in layout.by_oid:
             array = at_rest(array, layout.by_oid[key].type)
-        # Views of text have no take kernel; only ``_raw`` and ``_doc`` are some here.
+        # Arrow cannot take from string views. Only ``_raw`` and ``_doc`` are views here.
         columns[key] = (array.cast(pa.string()) if array.type == pa.string_view() else array).take(rows)
     return WrittenRows(
         positions=places,
@@ -74,7 +87,7 @@ def piece_of_found(found: FoundRows, places: list[int], layout: TableLayout) -> 
 
 
 def piece_of_newer(rows: ReadRows, ids: Sequence[str]) -> WrittenRows:
-    """Deleted rows that were read again, because they had changed since the search."""
+    """Convert deleted rows that were re-read, because they had changed since the search, for RETURNING."""
     return WrittenRows(
         positions=rows.positions,
         columns=rows.columns,

@@ -1,6 +1,8 @@
-"""Adds new columns and new keys of dynamic objects to the schema, and widens types, before a row needs them.
+"""Adds columns and keys of dynamic objects to a table's schema, and widens inferred types, before rows that need them
+are written.
 
-Whoever waits here for the master has to look at its rows again: another writer may have given the column or key another type.
+After waiting for the master, the caller must check its rows again, because a concurrent writer may have given the
+column or key another type.
 """
 
 from __future__ import annotations
@@ -32,12 +34,12 @@ from cratepy.model.types import DataType
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
-#: The level of messages from which on a node widens guessed types and keeps their marks.
+#: The first message version at which a node widens inferred types and preserves their flags.
 _MESSAGES_NEEDED: Final = 4
 
 
 def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> TableDefinition:
-    """The newest definition known here. Raises RelationUnknown."""
+    """Return the latest definition of a table in this node's cluster state. Raises RelationUnknown."""
     table = cluster.state.current(table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{name}' unknown")
@@ -45,7 +47,7 @@ def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> Tab
 
 
 def has_older_nodes(cluster: ClusterService) -> bool:
-    """Tell whether the cluster has a node that cannot widen guessed types. A node that is gone does not count."""
+    """Return True if a connected node is too old to widen inferred types."""
     transport = cluster.transport
     return any(
         transport.messages(node) < _MESSAGES_NEEDED and transport.connected(node) for node in cluster.state.nodes
@@ -55,7 +57,10 @@ def has_older_nodes(cluster: ClusterService) -> bool:
 async def make_partitions(
     cluster: ClusterService, definition: TableDefinition, missing: Sequence[PartitionValues], new_id: Callable[[], str]
 ) -> None:
-    """Have the master make partitions: one change of the cluster state for all of them. Raises BadRequest if they are too many."""
+    """Ask the master to create the missing partitions in one cluster state change.
+
+    Raises BadRequest if there are too many.
+    """
     await cluster.submit(
         CreatePartitions(
             table_uuid=definition.uuid, partitions=tuple(NewPartition(new_id(), values) for values in missing)
@@ -77,10 +82,12 @@ class SchemaGrowth:
         grown: dict[str, DataType],
         large_integers: Collection[tuple[str, Keys]] = (),
     ) -> TableDefinition:
-        """Return the definition that has the types of ``grown``, or what other writers have made of those columns.
+        """Add or widen columns to the types in ``grown`` in one cluster state change, and return the resulting
+        definition.
 
-        All changes are one change of the cluster state. The caller has to fit its rows to the result again. If a stored
-        integer prevents a widening, only that is recorded, and the rows that need the widening are refused next time.
+        A concurrent writer may have chosen other types, so the caller must fit its rows to the result again. If a
+        stored large integer prevents a widening, only that fact is recorded, and the rows that need the widening are
+        rejected on the next attempt.
         """
         columns = {column.name: column for column in definition.columns}
         widened = [
@@ -93,9 +100,10 @@ class SchemaGrowth:
         return await grow(self._cluster, definition, grown, widened=widened, large_integers=large_integers)
 
     async def _find_large_integers(self, definition: TableDefinition, sources: list[str]) -> set[str]:
-        """Return the sources in which a shard stores a large integer that the schema does not know of.
+        """Return the columns among ``sources`` in which some shard stores a large integer that the schema does not
+        record.
 
-        Earlier versions did not announce such integers. Every copy is asked, so that a node may be missing.
+        Earlier versions did not register such integers. Every shard copy is asked, so an unreachable node is tolerated.
         """
         request, found = LargeIntegers(table_uuid=definition.uuid, sources=sources), set[str]()
 
@@ -117,7 +125,7 @@ class SchemaGrowth:
         return found
 
     async def on_large_integers(self, _source: str, request: LargeIntegers) -> LargeIntegers:
-        """Answer for the shard copies of this node."""
+        """Reply with the requested columns that hold an integer beyond 2**53 in one of this node's shard copies."""
         state = self._cluster.state
         uuids = (
             tables_with_shards(state, state.current_uuid(request.table_uuid))
@@ -148,9 +156,10 @@ async def grow(
     widened: Collection[tuple[str, Keys]] = (),
     large_integers: Collection[tuple[str, Keys]] = (),
 ) -> TableDefinition:
-    """Submit new columns and types, which count as guessed, and return the definition afterwards.
+    """Submit new columns and changed types to the master, marked as inferred, and return the resulting definition.
 
-    If another writer was faster with another type, this returns its definition. Only :class:`SchemaGrowth` may widen.
+    If a concurrent writer chose another type first, its definition is returned. Only `SchemaEvolution` may pass
+    ``widened``.
     """
     wanted = [ColumnDefinition(oid=0, name=name, type=kind, is_guessed=True) for name, kind in grown.items()]
     known = {column.name for column in definition.columns}

@@ -1,10 +1,9 @@
-"""Stores values under the guessed types of one column: keeps each value, widens its type, or refuses its row.
+"""Stores values in a column whose types were inferred: keeps each value, widens the type, or rejects the row.
 
-:mod:`cratepy.functions.exact_values` says whether a type holds a value. This module adds what depends on the table.
-
-An integer beyond 2**53 and a fraction exclude each other in one column. Each of them is announced to the master before
-the row is written: the first as ``large_integers`` of the column, the second as a wider type. The master accepts
-whichever comes first, so no race between writers can round an integer.
+:mod:`cratepy.functions.exact_values` decides whether a type holds a value, and this module adds the rules that depend
+on the table. One column cannot hold both an integer beyond 2**53 and a fraction. Each is registered with the master
+before the row is written: the integer in the column's ``large_integers``, and the fraction as a wider type. The master
+accepts whichever comes first, so no race between writers can round an integer.
 """
 
 from __future__ import annotations
@@ -37,12 +36,12 @@ from cratepy.model.schema import ColumnDefinition, Keys
 from cratepy.model.types import DataType, innermost, is_open
 
 _ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
-#: Between these Arrow types a checked cast either keeps every value or fails.
+#: A checked cast between these Arrow types either preserves every value or fails.
 _CHECKED_NUMBERS: Final = frozenset({pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.float64()})
 
 
 class Guesses:
-    """The guessed types of one column while the rows of a block are fitted to it. The column may be new."""
+    """Tracks the inferred types of one column, possibly a new one, while a block's rows are fitted to it."""
 
     def __init__(self, name: str, block: RowBlock | None = None) -> None:
         self._name = name
@@ -52,17 +51,18 @@ class Guesses:
         self._large = set(() if self._column is None else self._column.large_integers)
 
     def is_guessed(self, keys: Keys) -> bool:
-        """Tell whether a key that the column has already was guessed."""
+        """Return True if the type of the existing key at this path was inferred rather than declared."""
         return self._column is None or keys in self._guessed
 
     def may_be_large(self, keys: Keys) -> bool:
-        """Tell whether integers beyond 2**53 have been announced for the column or key."""
+        """Return True if integers beyond 2**53 have been registered for the column or key."""
         return keys in self._large
 
     def keep(self, value: Any, data_type: DataType, keys: Keys = ()) -> tuple[Any, DataType]:
-        """Return a raw value as a SQL value, and the type that holds it: ``data_type`` itself or the widened one.
+        """Convert a raw value losslessly, and return it with the type that holds it: ``data_type`` itself or a widened
+        type.
 
-        Raises ConversionError, which names the column and the value, if the row has to be refused.
+        Raises ConversionError, naming the column and the value, if the row must be rejected.
         """
         try:
             try:
@@ -78,20 +78,21 @@ class Guesses:
         return kept, data_type
 
     def note_large(self, keys: Keys) -> None:
-        """Note that the master has to hear of a large integer before the block is written."""
+        """Record that a large integer at this path must be registered with the master before the block is written."""
         self._large.add(keys)
-        # An older master would not record it. The stored rows are looked at before any widening for that reason.
+        # An older master would not record it, which is why stored rows are checked before any widening.
         if self._block is not None and not self._block.has_older_nodes:
             self._block.large_integers.add((self._name, keys))
 
     def forget_large(self, keys: Keys) -> None:
-        """Forget the large integers at and below a new key that is not added after all."""
+        """Discard the large integers recorded at and below a new key that will not be added after all."""
         for inner in [one for one in self._large if one[: len(keys)] == keys]:
             self._large.discard(inner)
             if self._block is not None:
                 self._block.large_integers.discard((self._name, inner))
 
     def _find_obstacle(self, keys: Keys) -> str | None:
+        """Return the reason why the type at this path cannot be widened to double precision, or None if it can."""
         if keys in self._large:
             return "it has held an integer that is too large for double precision"
         if self._block is None or self._column is None or not is_guessed_at(self._column, keys):
@@ -104,12 +105,12 @@ class Guesses:
 
 
 def raw_targets(plan: InsertPlan, layout: TableLayout) -> set[str]:
-    """Return the targets whose values the plan does not cast, because their types are guessed."""
+    """Return the targets of an INSERT whose values the plan leaves uncast, because their types are inferred."""
     return {name for name in plan.targets if takes_raw_values(layout.find(name))}
 
 
 def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], context: StatementContext) -> list[Any]:
-    """Return the values of constant expressions; raw values where ``are_raw`` says so, and SQL values elsewhere."""
+    """Evaluate constant expressions, giving raw values where ``are_raw`` is True and SQL values elsewhere."""
     if not any(are_raw):
         return values_of(expressions, context)
     # Parameters are taken as the client sent them. All other expressions are computed together.
@@ -125,9 +126,11 @@ def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], co
 def keep_column(
     block: RowBlock, column: ColumnDefinition, values: TargetValues, told: DataType | None
 ) -> pa.Array | DataType:
-    """Return the values of a guessed column that holds no objects, or the wider type that it needs first.
+    """Convert values losslessly for an inferred column that holds no objects, or return the wider type that it needs
+    first.
 
-    A list holds raw values; an array is of type ``told``, if that is known. Refused rows go to ``block.errors``.
+    A list holds raw values. An array has the type ``source_type``, if that is known. Rejected rows go to
+    ``block.errors``.
     """
     guesses, data_type = Guesses(column.name, block), column.type
     array = _keep_whole_column(values, data_type, told)
@@ -154,7 +157,10 @@ def keep_column(
 
 
 def raw_values(values: TargetValues, told: DataType | None, column_type: DataType) -> list[Any]:
-    """Return the raw values of a list, or of an array whose type is ``told`` or else probably the column's."""
+    """Return values as a list of raw values.
+
+    An array is decoded as ``source_type``, or else as the column's type if its Arrow type matches.
+    """
     if isinstance(values, list):
         return values
     if told is None or told.kind == "undefined":
@@ -166,7 +172,10 @@ def raw_values(values: TargetValues, told: DataType | None, column_type: DataTyp
 
 
 def _keep_whole_column(values: TargetValues, data_type: DataType, told: DataType | None) -> pa.Array | None:
-    """Convert all values at once if that surely changes none of them; otherwise return None."""
+    """Convert all values to a stored array in one step if that certainly changes none of them.
+
+    Otherwise return None.
+    """
     wanted = stored_type(data_type)
     try:
         if isinstance(values, list):
@@ -174,7 +183,7 @@ def _keep_whole_column(values: TargetValues, data_type: DataType, told: DataType
             if data_type.element is not None and set(map(type, values)) <= {list, type(None)}:
                 elements = [element for value in values if value is not None for element in value]
                 is_exact = data_type.element.kind != "date" and all_exact(elements, data_type.element.kind)
-            # Arrow refuses an integer that is out of range, or that a double does not surely hold.
+            # Arrow rejects an integer that is out of range, or that a double may not hold exactly.
             return to_arrow(values, data_type, at_rest=True) if is_exact else None
         if values.type in (wanted, arrow_type(data_type)) and told in (None, data_type):
             return values if values.type == wanted else values.cast(wanted)
@@ -187,10 +196,11 @@ def _keep_whole_column(values: TargetValues, data_type: DataType, told: DataType
 
 
 def keep_by_row(column: ColumnDefinition) -> ByRow | None:
-    """Return what stores one value in the column, as :func:`~cratepy.execution.writes.values.by_row` does.
+    """Return a function that converts one value for storage in the column, or None if its type has no single-row
+    converter.
 
-    For a guessed column the function takes a raw value. It raises ValueError if the schema has to change first or the
-    row has to be refused, and the row then goes in columns.
+    For an inferred column the function takes a raw value. It raises ValueError if the schema must change first or the
+    row must be rejected, and the row then takes the columnar path.
     """
     fit, data_type = by_row(column.type), column.type
     if fit is None or not column.is_guessed:
@@ -207,7 +217,7 @@ def keep_by_row(column: ColumnDefinition) -> ByRow | None:
         except ValueChanged as changed:
             raise ValueError(changed.reason) from None
         if announces_large and has_large_integer(kept):
-            raise ValueError("a large integer has to be announced")
+            raise ValueError("a large integer must first be registered with the master")
         return fit(kept)
 
     return keep

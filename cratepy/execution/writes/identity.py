@@ -1,6 +1,7 @@
-"""The ids of rows, and their shards: the last step of completing them.
+"""Computes the ids and shards of rows, which is the last step of completing them.
 
-The id is the text of the key, or new; the shard follows from it or from the CLUSTERED BY column (:mod:`cratepy.model.routing`).
+The id is the primary key as a string, or a generated id. The shard is derived from the id or from the CLUSTERED BY
+column (:mod:`cratepy.model.routing`).
 """
 
 from __future__ import annotations
@@ -25,12 +26,15 @@ from cratepy.storage.ids import IdArray
 from cratepy.storage.plain_rows import PlainRow
 from cratepy.storage.stored_subcolumns import shred
 
-#: Takes as many new ids.
+#: Generates the given number of new row ids.
 TakeIds = Callable[[int], list[str]]
 
 
 def id_by_row(layout: TableLayout) -> Callable[[Sequence[Any], TakeIds], str]:
-    """What gives a row its id; its key must not have a NULL."""
+    """Return a function that computes one row's id from its primary key, or generates one.
+
+    The key must not contain NULL.
+    """
     places = layout.key_places
     types = layout.key_types
     if not places:
@@ -49,14 +53,18 @@ def id_by_row(layout: TableLayout) -> Callable[[Sequence[Any], TakeIds], str]:
 
 
 def is_placed_by_row(layout: TableLayout) -> bool:
-    """Whether :func:`place_by_row` knows the way: not if a column outside the key routes, or a part of an object decides."""
+    """Return True if `make_row_router` supports the table.
+
+    It does not if an unpartitioned table routes by a column rather than by id, or if a sub-column routes or partitions
+    rows.
+    """
     if layout.partitioned_by:
         return layout.routing_leaf is None and all(part.leaf is None for part in layout.partitioned_by)
     return layout.routing is None
 
 
 def place_by_row(layout: TableLayout) -> Callable[[ClusterState, str, PlainRow], int]:
-    """What finds the place of a row's shard; NOWHERE if its partition does not exist yet."""
+    """Return a function that computes one row's shard key, or NOWHERE if the row's partition does not exist yet."""
     if not layout.partitioned_by:
         return lambda _state, row_id, _row: layout.shard_of(row_id)
     places = {column.oid: place for place, column in enumerate(layout.columns)}
@@ -75,7 +83,7 @@ def place_by_row(layout: TableLayout) -> Callable[[ClusterState, str, PlainRow],
 
 
 def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
-    """The ids and shards of all rows."""
+    """Compute the ids of a block's rows, and their shards or, for a partitioned table, their partition values."""
     layout, errors = block.layout, block.errors
     is_big = block.count >= limits.WRITE_ARRAY_IDS_ROWS
     if not layout.key:
@@ -103,6 +111,7 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
 
 
 def _routings(block: RowBlock) -> Sequence[str] | pa.StringArray:
+    """Return the routing value of each row: the CLUSTERED BY value as a string, or the id if there is none."""
     oid = block.layout.routing
     leaf = block.layout.routing_leaf
     array = None if oid is None else key_column(block, oid, leaf)
@@ -119,7 +128,10 @@ def _routings(block: RowBlock) -> Sequence[str] | pa.StringArray:
 
 
 def _partitioned(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]]) -> PartitionedRows:
-    """The partition of every good row, by its values; bad rows make none."""
+    """Group a block's valid rows by their partition values.
+
+    Failed rows are ignored, so that they create no partition.
+    """
     layout, count = block.layout, block.count
     good = block.good_rows()
     rows: np.ndarray[Any, np.dtype[np.int64]] = np.arange(count) if good is None else good
@@ -132,7 +144,7 @@ def _partitioned(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]]) -
             continue
         encoded = (array if good is None else array.take(pa.array(good))).dictionary_encode("encode")
         texts = _texts_or_nulls(encoded.dictionary, part.type)
-        # Each combination that occurs, once.
+        # Number each combination of values that occurs.
         pairs = found * len(texts) + encoded.indices.to_numpy(zero_copy_only=False).astype(np.int64)
         occurring, found = np.unique(pairs, return_inverse=True)
         values = [(*values[pair // len(texts)], texts[pair % len(texts)]) for pair in occurring.tolist()]
@@ -146,13 +158,13 @@ def _texts_or_nulls(array: pa.Array, data_type: DataType) -> list[str | None]:
 
 
 def place_rows(block: RowBlock, state: ClusterState) -> list[PartitionValues]:
-    """Find the place of every row of a partitioned table; gives the values of partitions that good rows need and that are missing."""
+    """Set the shard key of each row of a partitioned table, and return the missing partitions that valid rows need."""
     partitioned = block.partitioned
     if partitioned is None or not partitioned.values:
         return []
     known = partitions_of(state, block.layout.definition.uuid).by_values
     found = [known.get(values) for values in partitioned.values]
-    # Rows without a partition are in shard 0 of none: NOWHERE.
+    # Rows whose partition does not exist get the shard key NOWHERE.
     definitions = [None if uuid is None else state.tables[uuid].definition for uuid in found]
     layouts = np.array(
         [
@@ -173,7 +185,7 @@ def place_rows(block: RowBlock, state: ClusterState) -> list[PartitionValues]:
 
 
 def _texts(array: pa.Array | None, data_type: Any, count: int) -> list[str]:
-    """Texts of a key column; NULLs (rows that failed, or route by id) have none."""
+    """Convert a key column to a list of key strings, with "" for NULL (in rows that failed or that route by id)."""
     if array is None:
         return [""] * count
     if not array.null_count:
@@ -186,7 +198,7 @@ def _texts(array: pa.Array | None, data_type: Any, count: int) -> list[str]:
 
 
 def _text_array(array: pa.Array | None, data_type: Any, count: int) -> pa.StringArray:
-    """:func:`_texts` as an Arrow array."""
+    """Convert a key column to an Arrow array of key strings, with "" for NULL."""
     if array is None:
         return pa.array([""] * count, pa.string())
     texts = key_array(array, data_type)
@@ -194,6 +206,9 @@ def _text_array(array: pa.Array | None, data_type: Any, count: int) -> pa.String
 
 
 def key_column(block: RowBlock, oid: int, leaf: Subcolumn | None) -> pa.Array | None:
-    """A column of the key, or the part of it that is in the key."""
+    """Return the block's array for a key column, or for its sub-column ``leaf``.
+
+    Return None if the block lacks the column.
+    """
     array = block.columns.get(oid)
     return array if array is None or leaf is None else shred(array, [leaf])[0]

@@ -1,11 +1,11 @@
-"""Statements that were gathered into one write, as if they had run one after the other until the first that fails.
+"""Makes a batch of pipelined INSERT executions behave as if they had run in order and stopped at the first failure.
 
-In: the completed rows of an INSERT's executions. Out: the same block, in which the rows behind the first statement that will
-fail are marked, so that they are not written. PostgreSQL skips whatever a client has sent behind a failed statement up to its
-Sync, and drivers send thousands of executions before one.
+PostgreSQL skips everything that a client sends after a failed statement up to the next Sync, and drivers send thousands
+of executions before one. The rows after the first statement that will fail are therefore marked, so that they are not
+written.
 
-Whether a key exists is asked before anything is written. If another client inserts the same key in between, that statement
-fails as it has to, and those behind it have been run.
+Keys are checked for existence before anything is written. If another client inserts the same key in between, that
+statement still fails correctly, but the later ones will have run.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.writes.row_block import RowBlock
 from cratepy.storage.ids import ids_at
 
-#: Of rows behind the failed statement. No client sees it: the first error ends the reply.
+#: The error of rows after the failed statement. No client sees it, because the first error ends the reply.
 _NOT_RUN: Final = InternalError("A statement before this one has failed")
 
 
 async def leave_out_after_failure(
     block: RowBlock, reader: RowReader, *, rows_per_statement: int, refuses_duplicates: bool
 ) -> None:
-    """Mark the rows of all statements behind the first that fails."""
+    """Mark as failed the rows of all statements after the first one that has an error or would hit a duplicate key."""
     failing = min(block.errors, default=block.count)
     if refuses_duplicates and block.layout.key and failing:
         failing = await _first_duplicate(block, failing, reader)
@@ -35,7 +35,9 @@ async def leave_out_after_failure(
 
 
 async def _first_duplicate(block: RowBlock, count: int, reader: RowReader) -> int:
-    """The first of ``count`` rows whose id exists or stands before it; ``count`` if there is none."""
+    """Return the index of the first of ``count`` rows whose id exists in the table or in an earlier row, or ``count``
+    if none does.
+    """
     ids = ids_at(block.ids, range(count))
     first_repeated = _first_repeated(list(ids))
     rows = await reader.read(block.layout.definition, ids, block.shards[:count].tolist(), ())
@@ -43,6 +45,7 @@ async def _first_duplicate(block: RowBlock, count: int, reader: RowReader) -> in
 
 
 def _first_repeated(ids: Sequence[str]) -> int:
+    """Return the index of the first id that repeats an earlier one, or ``len(ids)`` if all are distinct."""
     if len(set(ids)) == len(ids):
         return len(ids)
     seen: set[str] = set()

@@ -1,12 +1,11 @@
-"""Executes INSERT: one row, VALUES, a query, and bulk requests, each with its policy for rows that fail.
-
-* VALUES: every row is checked before any is written. Rows that are refused when written (a key that exists) are an error
-  that says how many rows were written; CrateDB drops them silently.
-* a query: ends with the first error, which says how many rows were written; CrateDB drops the rows.
-* bulk: a value that cannot be converted, or a NULL key, fails the request before anything is written; all else is the error
-  of its own item, and the other items are written.
-* a bulk of statements that a client has sent one behind the other: whatever fails is the error of its item, and the items
-  behind the first that fails are not run (:mod:`cratepy.execution.writes.in_order`).
+"""Executes INSERT. Each form has its own policy for rows that fail:
+- VALUES: every row is validated before any is written. Rows rejected at write time (duplicate keys) cause an error that
+  says how many rows were written. CrateDB drops them silently.
+- A query: the statement stops at the first error, which says how many rows were written. CrateDB drops the rows.
+- A bulk request: an unconvertible value or a NULL key fails the request before anything is written. Any other error
+  affects only its own item.
+- A batch of pipelined statements: each error belongs to its item, and the items after the first failure are not run
+  (:mod:`cratepy.execution.writes.in_order`).
 """
 
 from __future__ import annotations
@@ -47,12 +46,12 @@ from cratepy.execution.writes.single_changes import SingleChanges
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.plan import InsertPlan, QueryPlan, StatementContext
 
-#: Runs a QueryPlan as part of a statement: a Result, whose batches are received.
+#: Runs a query on behalf of a statement, and returns a Result from which to receive batches.
 RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]
 
 
 class Inserter:
-    """Executes InsertPlans."""
+    """Executes INSERT statements, singly and in bulk."""
 
     def __init__(
         self,
@@ -77,7 +76,7 @@ class Inserter:
         self._changes = changes
 
     async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
-        """Execute the plan; the Result counts the rows written or has RETURNING's rows."""
+        """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
         written = await run_at_once(lambda: self.insert_nowait(plan, context))
         if written is not None:
             return Result(rowcount=written)
@@ -86,9 +85,9 @@ class Inserter:
         return await self._insert_values(plan, context)
 
     def insert_nowait(self, plan: InsertPlan, context: StatementContext) -> BegunWrite | None:
-        """One row on its way, without waiting for anything; None: nothing was done, see :meth:`insert`.
+        """Start a single-row INSERT without waiting. Return None if nothing was done and `insert` must be used.
 
-        Raises StaleRouting, then nothing was done, and CrateError.
+        Raises CrateError, or StaleRouting if nothing was written.
         """
         if plan.rows is None or len(plan.rows) != 1 or not is_open(AccessPath.SINGLE_WRITES, context.settings):
             return None
@@ -133,7 +132,10 @@ class Inserter:
     # --- INSERT … SELECT ---------------------------------------------------------------------------------------------
 
     async def _insert_query(self, plan: InsertPlan, query: QueryPlan, context: StatementContext) -> Result:
-        """Batches of the query are written while the next ones are computed; elements of arrays, as they are, without it."""
+        """Execute INSERT … SELECT, writing batches of the query while later ones are computed.
+
+        A query that only unnests arrays is not run; the arrays' elements are written directly.
+        """
         program = insert_program(plan)
         in_order = plan.conflict is not None or bool(plan.returning)
         gate = trio.Semaphore(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
@@ -206,7 +208,10 @@ class Inserter:
         *,
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
-        """All parameter rows in one pass; one item each, in order. With ``stops_at_error`` those behind the first error mean nothing."""
+        """Execute an INSERT for all parameter rows in one pass, and return one item per row, in order.
+
+        With ``stops_at_error``, the items after the first error are meaningless.
+        """
         if not parameter_rows:
             return []
         if plan.query is not None:
@@ -217,7 +222,7 @@ class Inserter:
         definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         read = partial(self._read_bulk, plan, context, parameter_rows, stops_at_error)
         refuses_duplicates = plan.conflict is None and bool(definition.primary_key)
-        # A complete row fails only because of its key: that is looked for before any row is written.
+        # A completed row can fail only on a duplicate key, so keys are checked before any row is written.
         block, begun = await self._blocks.build_and_begin(
             program, read, count, context, is_raw=True, only_if_new=stops_at_error and refuses_duplicates
         )
@@ -230,7 +235,7 @@ class Inserter:
                 raise block.errors[row]
         outcome = await self._blocks.write(program, block, context, begun=begun)
         if not outcome.errors and not outcome.skipped:
-            # One object many times, which those who look at the items know how to make use of.
+            # Repeat one object, which `run_length_encode` exploits.
             return [BulkItem(width)] * len(parameter_rows)
         return [_item(outcome, range(start, start + width)) for start in range(0, count, width)]
 
@@ -242,7 +247,10 @@ class Inserter:
         keeps_errors: bool,
         refused: dict[int, CrateError],
     ) -> list[TargetValues]:
-        """The target columns; the first value that cannot be converted is an error, or one of its row."""
+        """Return the target columns of a bulk INSERT.
+
+        An unconvertible value raises an error or, with ``keeps_errors``, is added to ``refused`` for its row.
+        """
         layout = self._layout(plan)
         columns, errors = bulk_columns(plan, layout, parameter_rows, self._engine, context, refused)
         if errors and not keeps_errors:
@@ -252,11 +260,15 @@ class Inserter:
 
 
 class _NotAsTheyAre(Exception):
-    """The elements of arrays have to be computed, or are not those of their type: the query does it, or tells."""
+    """Raised when array elements cannot be written directly, so that the query must compute them or
+    report the error.
+    """
 
 
 def _one_batch(query: QueryPlan, context: StatementContext) -> UnnestedArrays | None:
-    """The arrays of a query that does nothing but unnest some for one batch of rows; None for any other."""
+    """Return the arrays of a query that only unnests arrays into at most one batch of rows, or None for any other
+    query.
+    """
     arrays = None if len(query.phases) != 1 or query.subplans else unnested_arrays(query.phases[0].relation, context)
     return arrays if arrays is not None and 0 < max(arrays.lengths(context)) <= BATCH_ROWS else None
 
@@ -264,7 +276,10 @@ def _one_batch(query: QueryPlan, context: StatementContext) -> UnnestedArrays | 
 def _elements(
     arrays: UnnestedArrays, context: StatementContext, _refused: dict[int, CrateError]
 ) -> Sequence[TargetValues]:
-    """On the thread that completes the rows."""
+    """Return the elements of unnested arrays as target columns, or raise `_NeedsQuery`.
+
+    Runs on the thread that completes the rows.
+    """
     columns = arrays.arrays(context, at_rest=True)
     if columns is None:
         raise _NotAsTheyAre
@@ -272,19 +287,24 @@ def _elements(
 
 
 def _same(columns: Sequence[TargetValues], _refused: dict[int, CrateError]) -> Sequence[TargetValues]:
+    """Return ``columns`` unchanged. This adapts ready columns to the `ReadColumns` interface."""
     return columns
 
 
 def _refused(is_refused: bool) -> int | CrateError:
+    """Return the result of a single-row INSERT: DuplicateKey if the shard rejected it, and otherwise a count of 1."""
     return DuplicateKey(DUPLICATE_WORDS) if is_refused else 1
 
 
 def _skipped(is_refused: bool) -> int | CrateError:
+    """Return the row count of a single-row INSERT … ON CONFLICT DO NOTHING: 0 if the shard rejected it, and otherwise
+    1.
+    """
     return 0 if is_refused else 1
 
 
 def _values(plan: InsertPlan, layout: TableLayout, context: StatementContext) -> tuple[list[TargetValues], int]:
-    """The target columns of a VALUES list as SQL values."""
+    """Evaluate a VALUES list, and return its target columns and its number of rows."""
     if plan.columns_data is not None:
         return list(plan.columns_data), len(plan.columns_data[0])
     assert plan.rows is not None
@@ -296,7 +316,10 @@ def _values(plan: InsertPlan, layout: TableLayout, context: StatementContext) ->
 
 
 def _told(error: CrateError, *, written: int, count: int | None) -> CrateError:
-    """The error, saying how much of the statement was done if it was more than one row."""
+    """Return the error with the number of rows written added to its message.
+
+    It is unchanged for a single-row insert, and for a query that has written nothing.
+    """
     if count == 1 or (count is None and written == 0):
         return error
     done = f"{written} rows" if count is None else f"{written} of {count} rows"
@@ -304,6 +327,7 @@ def _told(error: CrateError, *, written: int, count: int | None) -> CrateError:
 
 
 def _item(outcome: BlockOutcome, rows: range) -> BulkItem:
+    """Return the bulk item for a range of rows: their first error, or the number written."""
     for row in rows:
         error = outcome.errors.get(row)
         if error is not None:
@@ -312,7 +336,10 @@ def _item(outcome: BlockOutcome, rows: range) -> BulkItem:
 
 
 class StaleInBulk(StaleRouting):
-    """A bulk request needs a new plan for its remaining rows. The ``items`` are done and must not be repeated."""
+    """StaleRouting in a bulk request, which needs a new plan for its remaining rows.
+
+    ``items`` are done and must not be repeated.
+    """
 
     def __init__(self, message: str, items: list[BulkItem]) -> None:
         super().__init__(message)
@@ -327,7 +354,10 @@ async def one_by_one(
     *,
     stops_at_error: bool = False,
 ) -> list[BulkItem]:
-    """Statements that cannot be gathered: in order, each with its own outcome; or only until the first error."""
+    """Execute a bulk request as one statement per parameter row, in order, and return an item for each.
+
+    With ``stops_at_error``, stop after the first item that fails.
+    """
     items: list[BulkItem] = []
     for parameters in parameter_rows:
         try:

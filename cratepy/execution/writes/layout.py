@@ -1,4 +1,4 @@
-"""What writes need to know of a table, worked out once per version of its definition."""
+"""Precomputes the facts about a table that writes need, once per version of its definition."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from cratepy.storage.text.fields import costly_fields
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableLayout:
-    """A table as writers see it; positions are places in ``columns``."""
+    """The precomputed columns, key and routing of one version of a table. Positions are indexes into ``columns``."""
 
     definition: TableDefinition
     columns: tuple[ColumnDefinition, ...]
@@ -32,20 +32,20 @@ class TableLayout:
     #: Oids of the primary key columns in key order, and their types.
     key: tuple[int, ...]
     key_types: tuple[DataType, ...]
-    #: Their places in ``columns``.
+    #: The indexes of the primary key columns in ``columns``.
     key_places: tuple[int, ...]
-    #: The key columns that are parts of objects; their oids are the objects'.
+    #: For each key column, its sub-column if the key is inside an object. The oid is then that of the object.
     key_leaves: tuple[Subcolumn | None, ...]
-    #: Place of the CLUSTERED BY column in the key, for composite ids.
+    #: The index of the CLUSTERED BY column in the primary key, for composite ids.
     clustered_position: int | None
     #: Oid of the CLUSTERED BY column if rows are not routed by ``_id``.
     routing: int | None
-    #: The part of it that routes, if it is an object.
+    #: The sub-column that routes rows, if that column is an object.
     routing_leaf: Subcolumn | None
     #: The PARTITIONED BY columns.
     partitioned_by: tuple[KeyPart, ...]
     required: tuple[ColumnDefinition, ...]
-    #: Whether texts may be refused by an analyzer.
+    #: True if an analyzer of the table may reject a string.
     has_costly_analyzers: bool
     shard_of: Callable[[str], int]
 
@@ -53,17 +53,19 @@ class TableLayout:
         return self.columns[self.position_by_name[name]]
 
     def find(self, name: str) -> ColumnDefinition | None:
+        """Return the column with this name, or None."""
         place = self.position_by_name.get(name)
         return None if place is None else self.columns[place]
 
 
 class Layouts:
-    """The layouts of the newest definitions used, bounded."""
+    """A bounded cache of the layout of each table's most recently used definition."""
 
     def __init__(self) -> None:
         self._known: OrderedDict[str, TableLayout] = OrderedDict()
 
     def of(self, definition: TableDefinition) -> TableLayout:
+        """Return the layout of a table definition, computing it unless that version is cached."""
         known = self._known.get(definition.uuid)
         if known is not None and known.definition.version == definition.version:
             return known

@@ -1,8 +1,8 @@
-"""Lengths that the types of columns allow: varchar(n), char(n), bit(n), vectors, points, and texts with an index.
+"""Enforces the length limits of column types: varchar(n), char(n), bit(n), vectors, points and indexed strings.
 
-Each is defined for a value and for a whole column. The value's form refuses what is not surely of the length; the column's form cuts,
-pads, and tells the error. Source of the words: CrateDB's ``StringType``, ``CharacterType``, ``BitStringType`` and
-``FloatVectorType`` (``valueForInsert``).
+Each check has a single-value form and a columnar form. The single-value form rejects anything that does not obviously
+fit. The columnar form truncates, pads and produces the error. Messages follow ``valueForInsert`` in CrateDB's
+``StringType``, ``CharacterType``, ``BitStringType`` and ``FloatVectorType``.
 """
 
 from __future__ import annotations
@@ -24,21 +24,25 @@ _SAFE_CHARACTERS: Final = limits.TEXT_BYTES_MAX // 4
 
 
 def text_by_row(length: int | None) -> Callable[[Any], str]:
-    """Gives back a text that surely has the length; raises ValueError otherwise."""
+    """Return a function that passes through a string that certainly fits ``length``, and raises ValueError for anything
+    else.
+    """
     characters_max = _SAFE_CHARACTERS if length is None else min(length, _SAFE_CHARACTERS)
 
     def checked(value: Any) -> str:
         if type(value) is not str or len(value) > characters_max:
             raise ValueError
         if not value.isascii():
-            value.encode()  # a lone surrogate is no text
+            value.encode()  # raises for a lone surrogate
         return value
 
     return checked
 
 
 def character_by_row(length: int | None) -> Callable[[Any], str]:
-    """As :func:`text_by_row`, filled up with blanks."""
+    """Return a function that pads a string with spaces to ``char(length)``, and raises ValueError unless it certainly
+    fits.
+    """
     characters = length or 1
     checked = text_by_row(characters)
 
@@ -51,7 +55,7 @@ def character_by_row(length: int | None) -> Callable[[Any], str]:
 
 
 def is_limited(column: ColumnDefinition) -> bool:
-    """Whether :func:`limited` has anything to check."""
+    """Return True if the column has a length limit for `enforce_length` to check."""
     kind = column.type.kind
     if kind in ("text", "character", "bit"):
         return column.type.length is not None or _is_keyword(column)
@@ -59,7 +63,9 @@ def is_limited(column: ColumnDefinition) -> bool:
 
 
 def limited(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateError]) -> pa.Array:
-    """The column with its values cut or padded to the type's length; rows that do not fit are added to ``errors``."""
+    """Return the array with values truncated or padded to the column's length, adding rows that do not fit to
+    ``errors``.
+    """
     length = column.type.length
     match column.type.kind:
         case "text":
@@ -79,7 +85,7 @@ def limited(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateEr
             for row in _with_nulls(array):
                 errors.setdefault(row, UnsupportedFeature("null values are not allowed for float_vector"))
         case "geo_point":
-            # Nobody could read the table with a point of another length.
+            # A stored point with another length would make the table unreadable.
             for row in {*_rows(pc.not_equal(pc.list_value_length(array), 2)), *_with_nulls(array)}:
                 shown = plain_text(array[row].as_py())
                 errors.setdefault(row, ConversionError(f"Cannot cast value `{shown}` to type `geo_point`"))
@@ -93,12 +99,13 @@ def _is_keyword(column: ColumnDefinition) -> bool:
 
 
 def _rows(condition: pa.Array) -> list[int]:
+    """Return the indexes at which a boolean array is true."""
     rows: list[int] = pc.indices_nonzero(pc.fill_null(condition, False)).to_pylist()
     return rows
 
 
 def _with_nulls(array: pa.ListArray) -> list[int]:
-    """The rows whose lists have a NULL in them."""
+    """Return the indexes of the lists that contain a NULL element."""
     elements = array.flatten()
     if not elements.null_count:
         return []
@@ -107,7 +114,7 @@ def _with_nulls(array: pa.ListArray) -> list[int]:
 
 
 def _varchar(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
-    """Longer values lose their trailing blanks; what is too long then is an error."""
+    """Truncate strings to ``length`` characters. A row fails if anything other than spaces would be cut off."""
     if not _rows(pc.greater(pc.utf8_length(array), length)):
         return array
     values = array.to_pylist()
@@ -120,6 +127,10 @@ def _varchar(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.
 
 
 def _character(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
+    """Pad or truncate strings to exactly ``length`` characters.
+
+    A row fails if anything other than spaces would be cut off.
+    """
     if (size := length * (len(array) - array.null_count)) >= limits.LARGE_BATCH_BYTES:
         check_result(f"padding to character({length})", length)
         reserve(f"padding to character({length})", size)
@@ -135,7 +146,7 @@ def _character(array: pa.Array, length: int, errors: dict[int, CrateError]) -> p
 
 def _check_bytes(array: pa.Array, name: str, errors: dict[int, CrateError]) -> None:
     if array.get_total_buffer_size() <= limits.TEXT_BYTES_MAX:
-        return  # nor has a single one of them more
+        return  # so no single value can be too long
     longest = pc.max(pc.binary_length(array)).as_py()
     if longest is None or longest <= limits.TEXT_BYTES_MAX:
         return

@@ -1,13 +1,14 @@
-"""Fits objects to their columns: casts parts to their declared types, and treats unknown keys by the object's policy.
+"""Fits objects to their columns: casts sub-columns to their declared types, and applies the column policy to unknown
+keys.
 
-A dynamic object with new keys gives its column a type with more fields, for which the caller asks the master before it writes. STRICT
-objects refuse unknown keys, IGNORED ones keep them as they are. A refused row adds no key. A table with
-``mapping.keep_conflicts`` keeps a value that no sub-column can hold in the JSON, and does not refuse its row.
+New keys in a DYNAMIC object add fields to the column's type, which the caller submits to the master before writing.
+STRICT objects reject unknown keys, and IGNORED objects store them unchanged. A rejected row adds no key. With
+``mapping.keep_conflicts``, a value that no sub-column can hold stays in the JSON and does not fail its row.
 
-Types of new keys: integers bigint, other numbers double precision, text, boolean, objects dynamic, arrays of these; a key
-that only ever was NULL or ``[]`` is of type undefined (or an array of it) until a value tells. New columns of a dynamic
-table get their types in the same way, except that one which is only NULL is not made. Source: CrateDB's ``ObjectIndexer``,
-``DynamicIndexer`` and its docs, "Data types / Objects".
+New keys get the types bigint (integers), double precision (other numbers), text, boolean, dynamic object, or arrays of
+these. A key that has only ever been NULL or ``[]`` has the undefined type, or an array of it, until it gets a value.
+New columns of a dynamic table are typed in the same way, except that a column with only NULLs is not created. Sources:
+CrateDB's ``ObjectIndexer`` and ``DynamicIndexer``, and its docs, "Data types / Objects".
 """
 
 from __future__ import annotations
@@ -50,11 +51,11 @@ from cratepy.model.types import (
 from cratepy.records import dataclass
 
 _NEW_TYPES: Final[dict[type, DataType]] = {int: BIGINT, float: DOUBLE, Decimal: DOUBLE, str: TEXT, bool: BOOLEAN}
-#: The digits of a guessed numeric, and how many of them are decimal places unless a value has more.
+#: The precision of an inferred numeric, and its scale unless a value needs more.
 _NUMERIC_DIGITS: Final = 38
 _NUMERIC_SCALE: Final = 18
 _BIGINT_LIMIT: Final = 2**63
-#: Segments take the strings or numbers of these kinds without a check, so an invalid one cannot be kept.
+#: Segments read strings or numbers of these kinds without validation, so an invalid value cannot be kept as a conflict.
 _UNCHECKED_KINDS: Final = frozenset({"ip", "uuid", "real"})
 _EXACT: Final[dict[str, tuple[type, int]]] = {
     **{kind: (int, high + 1) for kind, (_, high) in INTEGER_RANGES.items() if kind not in ("date", "regclass")},
@@ -66,14 +67,14 @@ _EXACT: Final[dict[str, tuple[type, int]]] = {
 
 @dataclass(slots=True)
 class _Object:
-    """The shape of an object as known so far; ``parts`` grows under the dynamic policy."""
+    """The structure of an object as known so far. ``parts`` gains keys under the dynamic policy."""
 
     policy: str
     parts: dict[str, _Shape]
-    #: The parts whose values may be taken as they are, if they are of exactly this Python type (and, whole numbers, below
-    #: this bound): what most objects are made of.
+    #: The keys whose values need no conversion if they have exactly this Python type (and, for integers, are below this
+    #: bound). Most objects consist only of such keys.
     exact: dict[str, tuple[type, int]] = field(default_factory=dict)
-    #: Its path in the column.
+    #: The object's path within the column.
     keys: Keys = ()
 
 
@@ -84,7 +85,7 @@ class _Array:
 
 @dataclass(slots=True)
 class _Guessed:
-    """A key that holds no objects and whose type was guessed. The type is replaced when a value widens it."""
+    """A non-object key whose type was inferred. The type is replaced when a value widens it."""
 
     type: DataType
     keys: Keys
@@ -94,15 +95,15 @@ _Shape = DataType | _Object | _Array | _Guessed
 
 
 class _Mismatch(Exception):
-    """A part does not fit; told with the name of the outermost part, as CrateDB does."""
+    """A nested value does not fit its type. As in CrateDB, the error message names the outermost key."""
 
 
 class _NoRoom(Exception):
-    """A table that keeps conflicts has reached its limit on columns."""
+    """A table that keeps conflicts has reached its column limit."""
 
 
 def holds_objects(data_type: DataType) -> bool:
-    """Whether values of the type are checked here: objects and arrays of them."""
+    """Return True if the type is an object or a (nested) array of objects."""
     while data_type.kind == "array":
         assert data_type.element is not None
         data_type = data_type.element
@@ -118,10 +119,10 @@ def fit_objects(
     guesses: Guesses | None = None,
     block: RowBlock | None = None,
 ) -> tuple[list[Any], DataType]:
-    """Return the values fitted to the column's type, and the type with their new keys and the keys that they widen.
+    """Fit objects to a column's type. Return the fitted values, and the type extended by their new and widened keys.
 
-    The type is the same object if nothing has changed. Without ``guesses`` the column is new: all its keys are guessed.
-    The ``block`` of the values brings the table's limit on columns and its setting for conflicts.
+    The returned type is the same object if nothing changed. Without ``guesses`` the column is new and all its keys are
+    inferred. ``block`` supplies the table's column limit and its setting for conflicts.
     """
     guesses = guesses or Guesses(name)
     shape = _shape(data_type, (), guesses)
@@ -149,10 +150,10 @@ def fit_objects(
 def guess_type(
     values: list[Any], *, name: str, errors: dict[int, CrateError], block: RowBlock | None = None
 ) -> DataType:
-    """The type of a column that is new with these values; undefined if they are all NULL.
+    """Infer the type of a new column from its values, or return the undefined type if they are all NULL.
 
-    The first value counts, except that whole numbers become double precision beside others, so that none loses its
-    fraction.
+    The first value decides, except that integers mixed with fractions become double precision, so that no fraction is
+    lost.
     """
     kinds = set(map(type, values))
     kinds.discard(type(None))
@@ -194,7 +195,10 @@ def _type_of_long_decimals(values: list[Any]) -> DataType | None:
 
 
 def _widened(known: _Shape, new: _Shape) -> _Shape:
-    """The shape of a column after one more value."""
+    """Merge the shape of one more value into a column's shape.
+
+    The first type wins, except that numeric types are widened.
+    """
     if isinstance(known, _Array) and isinstance(new, _Array):
         return _Array(_widened(known.element, new.element))
     if isinstance(known, DataType):
@@ -206,6 +210,10 @@ def _widened(known: _Shape, new: _Shape) -> _Shape:
 
 
 class _Fitter:
+    """Fits the objects of one column row by row, tracking the current row's new keys and conflicts so they can be
+    undone.
+    """
+
     def __init__(self, name: str, guesses: Guesses, block: RowBlock | None = None) -> None:
         self._name = name
         self._guesses = guesses
@@ -213,13 +221,13 @@ class _Fitter:
         self._has_older_nodes = block is not None and block.has_older_nodes
         self._keeps = block is not None and keeps_conflicts(block.layout.definition) and not self._has_older_nodes
         self.has_new_parts = False
-        #: The keys to which the current row gives a type: the object, the key, and its shape before, if it had one.
+        #: The keys that the current row gives a type: the owning object, the key, and its previous shape, if any.
         self.new_keys: list[tuple[_Object, str, _Shape | None]] = []
-        #: Where the current row has a value that is kept without a sub-column, and why.
+        #: The paths at which the current row has a value that is kept without a sub-column, each with the reason.
         self.conflicts: list[tuple[Keys, str]] = []
 
     def finish_row(self, row: int) -> None:
-        """Make the new keys of the current row final, and note its conflicts in the block."""
+        """Commit the current row's new keys, and record its conflicts in the block."""
         if self._block is not None:
             for keys, reason in self.conflicts:
                 self._block.conflicts.setdefault((self._name, keys, reason), []).append(row)
@@ -227,7 +235,9 @@ class _Fitter:
         self.conflicts.clear()
 
     def undo(self, keys_before: int = 0, conflicts_before: int = 0) -> None:
-        """Take back the new keys and the conflicts of the current row, except for so many first ones."""
+        """Roll back the current row's new keys and conflicts, keeping the first ``keys_before`` and
+        ``conflicts_before``.
+        """
         del self.conflicts[conflicts_before:]
         while len(self.new_keys) > keys_before:
             owner, key, before = self.new_keys.pop()
@@ -240,7 +250,7 @@ class _Fitter:
                 self._block.release_column()
 
     def fit_column(self, value: Any, shape: _Shape) -> Any:
-        """A whole value of the column: the only place that names the outermost part in the message."""
+        """Fit one whole, non-null value of the column to its shape and return it. Raises CrateError or _Mismatch."""
         match shape:
             case _Object():
                 if type(value) is dict and _fits_as_it_is(value, shape):
@@ -261,7 +271,7 @@ class _Fitter:
         return {key: self._fit_or_keep(key, part, shape, path, depth=depth) for key, part in value.items()}
 
     def _fit_or_keep(self, key: str, part: Any, shape: _Object, path: str, *, depth: int) -> Any:
-        """Return the fitted value of one key. If it does not fit, return it as it is and note the conflict."""
+        """Return the fitted value of one key. If it does not fit, return it unchanged and record a conflict."""
         single = {key: part}
         if _fits_as_it_is(single, shape):
             return part
@@ -281,6 +291,7 @@ class _Fitter:
             return kept
 
     def _fit_keys(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
+        """Return a copy of an object with each key's value fitted to its shape."""
         fitted: dict[str, Any] = {}
         for key, part in value.items():
             known = shape.parts.get(key)
@@ -307,6 +318,9 @@ class _Fitter:
         return fitted
 
     def _fit_new(self, key: str, part: Any, shape: _Object, path: str, *, depth: int) -> Any:
+        """Fit the value of an unknown or still untyped key according to the object's policy, adding the key if that is
+        dynamic.
+        """
         is_new = key not in shape.parts
         if is_new and shape.policy == "strict":
             raise SQLParseError(f"Cannot add column `{key}` to strict object `{path}`")
@@ -339,18 +353,21 @@ class _Fitter:
         return fitted
 
     def _keep(self, value: Any, guessed: _Guessed, owner: _Object) -> Any:
-        """Return the value of a key with a guessed type as JSON holds it; the type is widened if that is needed."""
+        """Convert the value of a key with an inferred type to its JSON form, widening the type if necessary."""
         kept, data_type = self._guesses.keep(value, guessed.type, guessed.keys)
         if data_type is not guessed.type:
             guessed.type = data_type
             owner.exact.pop(guessed.keys[-1], None)
             self.has_new_parts = True
         if innermost(data_type) == LONG_INTEGER:
-            return _as_integers(kept)  # JSON has whole numbers of any size.
+            return _as_integers(kept)  # JSON has integers of any size.
         return spell_non_finite(kept)
 
     def _keep_objects(self, value: Any, shape: _Shape, keys: Keys, path: str, *, depth: int) -> Any:
-        """Fit the value of a key that was guessed to be an object or an array of them. A string is not parsed."""
+        """Fit the value of a key that was inferred to be an object or an array of objects.
+
+        Strings are not parsed as JSON.
+        """
         if type(shape) is _Object and type(value) is dict:
             return self._fit_object(value, shape, path, depth=depth + 1)
         if type(shape) is _Array and type(value) is list:
@@ -359,7 +376,11 @@ class _Fitter:
         raise refusal(self._name, keys, value, _grown(shape, None), "the value is of another type")
 
     def _ignored(self, value: Any, depth: int) -> Any:
-        """What is in an ignored object stays as it is, but whoever reads it must be able to decode it."""
+        """Return an untyped value for storage, after checking its nesting depth and converting non-finite floats to
+        strings.
+
+        This ensures that readers can decode it.
+        """
         if not isinstance(value, dict | list):
             return spell_non_finite(value)
         if depth >= limits.OBJECT_DEPTH_MAX:
@@ -372,7 +393,7 @@ class _Fitter:
         return BadRequest(f"Objects in column `{self._name}` are nested deeper than {limits.OBJECT_DEPTH_MAX} levels")
 
     def _fit(self, value: Any, shape: _Shape, path: str, *, depth: int) -> Any:
-        """A value that is not None. Raises _Mismatch."""
+        """Cast a non-null nested value to its declared shape. Raises _Mismatch if it does not fit."""
         match shape:
             case _Object():
                 return self._fit_object(_as_object(value), shape, path, depth=depth + 1)
@@ -392,15 +413,18 @@ class _Fitter:
                     if self._keeps and innermost(shape).length is not None:
                         json_value_as(fitted, shape, is_implicit=True)  # No cast of the plan has checked the length.
                     if shape.kind == "numeric" and type(value) is int:
-                        return value  # JSON has whole numbers of any size.
+                        return value  # JSON has integers of any size.
                     if shape == LONG_INTEGER:
-                        return int(fitted)  # It was one, and a cast of the whole object has made a numeric of it.
+                        return int(fitted)  # It was an integer, which a cast of the whole object turned into a numeric.
                     return spell_non_finite(fitted)
                 except CrateError:
                     raise _Mismatch from None
 
     def shape_of(self, value: Any, *, depth: int = 0) -> _Shape:
-        """The shape that a first value gives; undefined where it does not tell. ``depth`` counts arrays around it."""
+        """Infer a shape from a single value, with the undefined type for empty arrays.
+
+        ``depth`` counts the enclosing arrays.
+        """
         if isinstance(value, dict):
             return _Object("dynamic", {})
         if isinstance(value, list):
@@ -418,7 +442,10 @@ class _Fitter:
 
 
 def _reads_as_null(kept: Any, data_type: DataType) -> bool:
-    """Tell whether the sub-column of a kept value is NULL. If it showed the value changed, the row is refused."""
+    """Return True if a conflicting value would read as NULL through its sub-column.
+
+    Otherwise the sub-column would show a changed value, and the row must be rejected.
+    """
     if is_open(data_type):
         return True
     stored = msgspec.json.decode(msgspec.json.encode(kept))
@@ -432,11 +459,15 @@ def _as_integers(value: Any) -> Any:
 
 
 def _is_long(value: int) -> bool:
+    """Return True if an integer is outside the range of bigint."""
     return not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
 
 
 def _fits_as_it_is(value: dict[str, Any], shape: _Object) -> bool:
-    """Whether every part is known and of its type: 0.1 µs a part, ten times less than fitting each."""
+    """Return True if every key of an object is known and already has its exact type, so that no conversion is needed.
+
+    This takes 0.1 µs per key, a tenth of the cost of fitting it.
+    """
     exact = shape.exact
     for key, part in value.items():
         kind = type(part)
@@ -458,6 +489,7 @@ def _fits_as_it_is(value: dict[str, Any], shape: _Object) -> bool:
 
 
 def _joined(left: _Shape, right: _Shape) -> _Shape:
+    """Return the common shape of two elements of one array. Raises _Mismatch if they are incompatible."""
     if isinstance(left, DataType) and isinstance(right, DataType):
         return stored_common_type(left, right)
     if isinstance(left, _Array) and isinstance(right, _Array):
@@ -484,6 +516,7 @@ def _as_object(value: Any) -> dict[str, Any]:
 
 
 def _shape(data_type: DataType, keys: Keys, guesses: Guesses) -> _Shape:
+    """Build the mutable shape that fitting uses from the type at the path ``keys``."""
     if data_type.kind == "object":
         shape = _Object(data_type.policy or "dynamic", {}, {}, keys)
         for part in data_type.fields:
@@ -501,7 +534,7 @@ def _shape(data_type: DataType, keys: Keys, guesses: Guesses) -> _Shape:
 
 
 def _grown(shape: _Shape, data_type: DataType | None) -> DataType:
-    """The type of a shape; what the declared type says beyond the shape (lengths, order of parts) is kept."""
+    """Convert a shape back to a type, preserving details of the declared type such as lengths and the order of keys."""
     match shape:
         case _Object(policy, parts):
             before = {} if data_type is None else {part.name: part.type for part in data_type.fields}

@@ -1,7 +1,4 @@
-"""Rows on their way to shards: what is written, and the part of it that goes to one shard.
-
-In: rows with the shard of each. Out: a :class:`Part` per shard, in batches that a shard takes at once.
-"""
+"""Splits the rows of a write into one `ShardBatch` per shard, each small enough for the shard to take at once."""
 
 from __future__ import annotations
 
@@ -26,13 +23,13 @@ from cratepy.storage.plain_rows import PlainRow
 from cratepy.storage.row_routing import routing_texts
 
 Kind = Literal["insert", "index", "delete"]
-#: Parts of fewer rows than this share of a batch have rows of their own in memory.
+#: If a shard gets less than this fraction (1/n) of the rows, each batch is copied instead of sliced.
 _SLICED_PART: Final = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowWrites:
-    """Rows on their way: ``shards[i]`` is the place of the shard of ``ids[i]``; ``rows`` is None for deletes."""
+    """The rows of one write. ``shards[i]`` is the shard key of ``ids[i]``, and ``rows`` is None for deletes."""
 
     definition: TableDefinition
     kind: Kind
@@ -44,9 +41,11 @@ class RowWrites:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The rows of one shard; ``positions`` are their places in the whole, None if it is the whole.
+    """The rows of a write that go to one shard. ``positions`` are their indexes in the whole write, or None if they are
+    all of it.
 
-    As :func:`split` gives it, ``shard`` is a place in the table; :func:`located` makes it the number of a shard of ``writes.definition``.
+    In the result of `split_by_shard`, ``shard`` is a shard key of the table. `resolve_partition` turns it into a shard
+    number of ``writes.definition``.
     """
 
     shard: int
@@ -54,7 +53,7 @@ class Part:
     writes: RowWrites
 
     def batch(self, primary_term: int, operation: str) -> WriteBatch:
-        """What the shard gets; ``operation`` names it, if it may have to be repeated."""
+        """Build the `WriteBatch` for the shard. ``operation`` is the request id, needed if the write may be retried."""
         writes = self.writes
         return WriteBatch(
             kind=writes.kind,
@@ -67,7 +66,7 @@ class Part:
 
 
 def located(part: Part, state: ClusterState) -> Part:
-    """The part for the table or partition that has its shard. Raises PartitionUnknown."""
+    """Return the batch addressed to the table or partition that owns its shard key. Raises PartitionUnknown."""
     definition, shard = locate(state, part.writes.definition, part.shard)
     if definition is part.writes.definition:
         return part
@@ -75,7 +74,10 @@ def located(part: Part, state: ClusterState) -> Part:
 
 
 def placed_again(writes: RowWrites, resized: TableDefinition) -> tuple[list[int], RowWrites]:
-    """The same for the shards of a table or partition that was resized meanwhile, and which of the given rows each is."""
+    """Reassign rows to the shards of a table or partition that has been resized.
+
+    Return the index in ``writes`` of each new row, and the new rows. A delete may be sent to several shards.
+    """
     if writes.rows is not None:
         batch = writes.rows.batch() if isinstance(writes.rows, PlainRow) else writes.rows
         texts = routing_texts(resized, IdArray.of(writes.ids).array, batch)
@@ -86,7 +88,7 @@ def placed_again(writes: RowWrites, resized: TableDefinition) -> tuple[list[int]
 
 
 def split(writes: RowWrites) -> list[Part]:
-    """The rows by shard, in the order they came; every part has at most ``WRITE_BATCH_ROWS`` rows."""
+    """Split rows into batches by shard, preserving their order. Each batch has at most ``WRITE_BATCH_ROWS`` rows."""
     count = len(writes.ids)
     if count == 1:
         return [Part(int(writes.shards[0]), None, writes)]
@@ -118,21 +120,24 @@ def split(writes: RowWrites) -> list[Part]:
 def _ordered(
     writes: RowWrites, order: np.ndarray[Any, Any], *, smallest: int
 ) -> tuple[Sequence[str], pa.RecordBatch] | None:
-    """All ids and rows in this order, for parts that are slices of them: a quarter of the work of taking out each part.
+    """Reorder all ids and rows so that each shard's batch is a slice, which is a quarter of the work of copying each
+    batch.
 
-    None if a part is so small that it should not keep the others' rows in memory for as long as it waits for a refresh.
+    Return None for deletes, or if a batch is so small that its slice would pin the other rows in memory until the next
+    refresh.
     """
     assert not isinstance(writes.rows, PlainRow), "a single row is not split"
     if writes.rows is None or smallest * _SLICED_PART < len(order):
         return None
     ids = writes.ids
     if isinstance(ids, IdArray):
-        # Worked out for all together; the parts take their own of them along.
+        # This computes the hashes once for all ids. Each slice carries its own share of them.
         assert len(ids.hashes) == len(order)
     return ids_at(ids, order), writes.rows.take(pa.array(order))
 
 
 def _part(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], *, is_all: int) -> Part:
+    """Build a shard's batch by copying the rows at ``positions``, or reuse ``writes`` if they number ``total_rows``."""
     if is_all == len(positions):
         return Part(shard, None, writes)
     assert not isinstance(writes.rows, PlainRow), "a single row is not split"
@@ -143,6 +148,7 @@ def _part(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], *, is_
 def _part_of(
     writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], ids: Sequence[str], rows: pa.RecordBatch | None
 ) -> Part:
+    """Build a shard's batch from ids and rows that have already been selected."""
     places: list[int] = positions.tolist()
     expected = writes.expected
     part = RowWrites(

@@ -1,10 +1,8 @@
-"""The primary's side of a write: make room, write, wait until it is durable.
+"""Applies writes to the primaries on this node: waits for buffer capacity, writes, and waits for durability.
 
-In: batches for shards of this node, from this node's own coordinators or from other nodes (:mod:`cratepy.execution.writes.remote`).
-Out: what became of each row, once it is on disk and on all complete copies.
-
-Order: reliability note of Elasticsearch's write path (version check, translog, fsync, acknowledge), group commit as in
-PostgreSQL's ``commit_delay``.
+Batches come from this node's own statements or from other nodes (:mod:`cratepy.execution.writes.remote`). A row's
+outcome is reported once it is on disk and on all in-sync copies. The order follows Elasticsearch's write path (version
+check, translog, fsync, acknowledge), with group commit as in PostgreSQL's ``commit_delay``.
 """
 
 from __future__ import annotations
@@ -25,10 +23,10 @@ from cratepy.storage.plain_rows import PlainRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
-#: Small writes, and bytes of them, between two looks at the size of the write buffer.
+#: The number of small writes, or of their bytes, between two checks of the write buffer's size.
 _CHECK_EVERY_WRITES: Final = 64
 _CHECK_EVERY_BYTES: Final = 4 * limits.MIB
-#: What a block of the table calls a batch.
+#: The operation name that table blocks use for each kind of batch.
 _OPERATIONS: Final = {"insert": "INSERT", "index": "UPDATE", "delete": "DELETE"}
 
 
@@ -41,28 +39,31 @@ class PrimaryWriter:
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
         self._unchecked_writes = 0
         self._unchecked_bytes = 0
-        #: Kind of a write → the last definition that had no block against it.
+        #: For each kind of write, the last table definition found to have no block against it.
         self._unblocked: dict[str, TableDefinition] = {}
         self._relief = trio.CapacityLimiter(1)
-        #: Allocation ids of shards that a small write has refreshed just now.
+        #: The allocation ids of the shard copies that a small write is currently refreshing.
         self._relieved: set[str] = set()
 
     def local_shard(self, table_uuid: str, shard: int, allocation_id: str) -> Shard:
-        """The open copy with this allocation id. Raises StaleRouting if it is not here."""
+        """Return the open shard copy with this allocation id. Raises StaleRouting if it is not on this node."""
         copy = self._store.shard(table_uuid, shard)
         if copy is None or copy.allocation_id != allocation_id:
             raise StaleRouting(f"[{table_uuid}][{shard}] {allocation_id} is not open here")
         return copy
 
     async def write(self, copy: Shard, batch: WriteBatch) -> WriteResult:
-        """Write a batch; it is not durable yet. Raises CrateError or StaleRouting."""
+        """Write a batch to a local primary, without waiting for durability. Raises CrateError or StaleRouting."""
         (result,) = await self.write_all([(copy, batch)])
         if isinstance(result, BaseException):
             raise result
         return result
 
     def write_nowait(self, copy: Shard, batch: WriteBatch) -> WriteResult | None:
-        """:meth:`write` of a few small rows if there is no need to wait for room, else None: nothing was written."""
+        """Write a small batch inline, without waiting for durability.
+
+        Return None, writing nothing, if the buffer is full.
+        """
         if copy.is_above_share or self._looks_full(is_small=True):
             return None
         return self._write_row(copy, batch)
@@ -70,7 +71,10 @@ class PrimaryWriter:
     def insert_nowait(
         self, copy: Shard, id: str, row: PlainRow, *, primary_term: int, operation: str = ""
     ) -> tuple[int, bool] | None:
-        """:meth:`write_nowait` of an insert: its position, and whether it was refused because the id exists."""
+        """Insert one row inline, and return its translog position and whether it was rejected as a duplicate.
+
+        Return None, writing nothing, if the buffer is full.
+        """
         if copy.is_above_share or self._looks_full(is_small=True):
             return None
         self._check_blocks(copy.definition, "insert")
@@ -93,7 +97,10 @@ class PrimaryWriter:
         return result
 
     def _check_blocks(self, definition: TableDefinition, kind: str) -> None:
-        """Raises what :func:`_check_writable` does; it is asked once as long as the rows are of one definition."""
+        """Raise an error if a table block or a restore forbids this kind of write.
+
+        The check is cached per table definition.
+        """
         if self._unblocked.get(kind) is not definition:
             _check_writable(definition, kind)
             self._unblocked[kind] = definition
@@ -101,57 +108,71 @@ class PrimaryWriter:
     async def write_all(
         self, batches: Sequence[tuple[Shard, WriteBatch]]
     ) -> list[WriteResult | CrateError | StaleRouting]:
-        """Write batches to several shards: on the loop if they are small, else on a worker thread."""
+        """Write batches to several local primaries, and return a result or an error for each.
+
+        This first waits for buffer capacity. Small writes run on the event loop and others on a worker thread.
+        """
         rows = sum(len(batch.ids) for _, batch in batches)
         is_small = rows <= limits.WRITE_INLINE_ROWS and _are_light(batches)
         for copy, _ in batches if is_small else batches[:1]:
             await self._make_room(copy, is_small=is_small)
         if is_small:
             return _write_each(batches, self._begin_no_sync)
-        # A write that has begun is not abandoned: its outcome would be unknown.
+        # A write that has started is never abandoned, because its outcome would be unknown.
         return await trio.to_thread.run_sync(_write_each, batches, self._begin_sync, limiter=self._threads)
 
     @property
     def has_room(self) -> bool:
-        """Whether rows may be written without waiting for a refresh first."""
+        """Return True if the node's write buffer can take rows without waiting for a refresh."""
         return not self._is_full()
 
     def write_here(self, batches: Sequence[tuple[Shard, WriteBatch]]) -> list[WriteResult | CrateError | StaleRouting]:
-        """:meth:`write_all` on this thread, a worker's, for who has asked for :attr:`has_room`."""
+        """Write batches to local primaries on the calling worker thread.
+
+        The caller must have checked `has_capacity`.
+        """
         return _write_each(batches, self._begin_sync)
 
     def _begin_sync(self, copy: Shard, position: int) -> None:
-        """Let the disk take a shard's rows while those of the next shard are written; who waits for them is told as ever."""
+        """Start syncing a shard's translog now, so that it overlaps with writing the next shard.
+
+        Waiters are notified as usual.
+        """
         if copy.is_synchronous:
             try:
                 self._store.when_durable(copy, position, _nothing)
             except TooManyRequests:
-                # The same limit will refuse whoever has to wait.
+                # The same limit will reject the caller when it waits for durability.
                 return
 
     @staticmethod
     def _begin_no_sync(_copy: Shard, _position: int) -> None:
-        """A few rows: the sync begins a moment later, when they are waited for."""
+        """Do nothing. For small writes the sync starts a moment later, when the caller waits for it."""
 
     async def wait_durable(self, written: Sequence[tuple[Shard, int]]) -> None:
-        """Return when all these (shard, translog position) are on the disks. Raises OutcomeUnknown."""
+        """Wait until every (shard copy, translog position) pair is durable. Any failure is raised as OutcomeUnknown."""
         try:
             await self._durability.wait(written)
         except CrateError as error:
             raise unconfirmed(error) from error
 
     def when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
-        """:meth:`wait_durable` without a task, see :meth:`Durability.when_durable`."""
+        """Complete ``waiter`` once a translog position is durable. See `Durability.when_durable`."""
         self._durability.when_durable(copy, position, waiter)
 
     async def _make_room(self, copy: Shard, *, is_small: bool) -> None:
+        """Apply back-pressure before a write if the node's buffer is full or the shard is over its quota."""
         if self._looks_full(is_small=is_small):
             await self._wait_for_buffer(copy)
         if is_small and copy.is_above_share:
             await self._relieve_share(copy)
 
     def _looks_full(self, *, is_small: bool) -> bool:
-        """Whether the write buffer is full, if it is time to look: the sum over all shards is not worth it for every row."""
+        """Return True if the node's write buffer is full.
+
+        Small writes check only periodically and otherwise get False, because summing over all shards is too slow for
+        every row.
+        """
         self._unchecked_writes += 1
         is_due = self._unchecked_writes >= _CHECK_EVERY_WRITES or self._unchecked_bytes >= _CHECK_EVERY_BYTES
         if is_small and not is_due:
@@ -160,9 +181,11 @@ class PrimaryWriter:
         return self._is_full()
 
     async def _relieve_share(self, copy: Shard) -> None:
-        """One of many writers refreshes the shard, on a thread; the others go on until its buffer is half above its share.
+        """Refresh or flush, on a thread, a shard that is over its buffer quota. Raises TooManyRequests if that takes
+        too long.
 
-        Then they wait, too: a write must not find on the event loop that it has to refresh first.
+        Only the first writer waits. The others continue until the shard is 50% over its quota and then wait too, so
+        that no write on the event loop ever has to refresh inline.
         """
         is_first = copy.allocation_id not in self._relieved
         if not is_first and not _is_urgent(copy):
@@ -174,7 +197,7 @@ class PrimaryWriter:
                     is_first = False
                     await trio.to_thread.run_sync(_relieve_shard, copy, limiter=self._relief, abandon_on_cancel=True)
                     if copy.is_put_off:
-                        # The disk is full. Whether there is room for the row is for its own write to say.
+                        # The disk is full. The write itself will find out whether there is space for the row.
                         return
                 return
         finally:
@@ -184,9 +207,10 @@ class PrimaryWriter:
             raise _overloaded(what, self._store.buffered_bytes_max)
 
     async def _wait_for_buffer(self, copy: Shard) -> None:
-        """Back-pressure: make room by a refresh of this shard, wait for others to do the same, give up after a while.
+        """Apply back-pressure until the node's write buffer has capacity, refreshing this shard while other writers
+        refresh theirs.
 
-        A refresh that hangs with its disk is left alone; nobody waits for it longer than for the room.
+        Raises TooManyRequests after a timeout. A refresh that hangs on the disk is abandoned at the same timeout.
         """
         with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
             while self._is_full():
@@ -199,20 +223,26 @@ class PrimaryWriter:
         return self._store.buffered_bytes > self._store.buffered_bytes_max
 
     def _relieve(self, copy: Shard) -> None:
+        """Refresh a shard copy if the node's write buffer is still full. Runs on a worker thread."""
         if self._is_full():
             try:
                 copy.refresh()
             except CopiesBehind:
-                assert copy.is_put_off, "it is tried again until the writer has waited long enough"
+                assert copy.is_put_off, "a refresh that waits for replicas is deferred and retried"
 
 
 def unconfirmed(error: CrateError) -> OutcomeUnknown:
-    """What a client is told if a row is in the log, and it is not known whether it stays: another copy may have it, or this one after a restart."""
+    """Convert an error from after a write reached the translog into OutcomeUnknown.
+
+    The row may survive on another copy, or on this one after a restart.
+    """
     return error if isinstance(error, OutcomeUnknown) else OutcomeUnknown(error.message)
 
 
 def _check_writable(definition: TableDefinition, kind: str) -> None:
-    """Raise what :func:`check_blocks` raises, or StaleRouting while the table or partition is being restored."""
+    """Raise an error if a table block forbids this kind of write, or StaleRouting while the table or partition is being
+    restored.
+    """
     check_blocks(definition, _OPERATIONS[kind])
     if definition.restored_from is not None:
         # A restore that fails drops its shards. The writer waits for a newer cluster state and tries again.
@@ -220,7 +250,10 @@ def _check_writable(definition: TableDefinition, kind: str) -> None:
 
 
 def _is_urgent(copy: Shard) -> bool:
-    """Whether a small write may find that it has to refresh or flush first: nothing for an event loop."""
+    """Return True if a shard's buffer or translog is 50% over its limit.
+
+    A write might then have to refresh or flush first, which must not happen on the event loop.
+    """
     return 2 * copy.buffered_bytes > 3 * copy.buffer_bytes_max or 2 * copy.translog_bytes > 3 * copy.flush_bytes
 
 
@@ -232,16 +265,17 @@ def _overloaded(what: str, limit: int) -> TooManyRequests:
 
 
 def _relieve_shard(copy: Shard) -> None:
+    """Flush or refresh a shard copy that is over its quota, unless that has been deferred."""
     if copy.is_put_off or not copy.is_above_share:
         return
     try:
         copy.flush() if copy.translog_bytes > copy.flush_bytes else copy.refresh()
     except (DiskFull, CopiesBehind):
-        assert copy.is_put_off, "it was noted, and is tried again later"
+        assert copy.is_put_off, "a failed refresh or flush is deferred and retried"
 
 
 def _are_light(batches: Sequence[tuple[Shard, WriteBatch]]) -> bool:
-    """Whether a few rows may be written on the event loop: they may still be huge."""
+    """Return True if the batches are small enough in bytes to write on the event loop. Even a few rows can be huge."""
     rows = [batch.rows for _, batch in batches if isinstance(batch.rows, pa.RecordBatch)]
     return sum(batch.get_total_buffer_size() for batch in rows) <= limits.WRITE_INLINE_BYTES
 
@@ -249,7 +283,10 @@ def _are_light(batches: Sequence[tuple[Shard, WriteBatch]]) -> bool:
 def _write_each(
     batches: Sequence[tuple[Shard, WriteBatch]], begin_sync: Callable[[Shard, int], None]
 ) -> list[WriteResult | CrateError | StaleRouting]:
-    """One shard after the other; an error is the outcome of its own shard only."""
+    """Write each batch to its shard in turn, and return a result or an error for each.
+
+    An error affects only its own shard.
+    """
     results: list[WriteResult | CrateError | StaleRouting] = []
     for copy, batch in batches:
         try:
@@ -263,4 +300,4 @@ def _write_each(
 
 
 def _nothing(_failure: BaseException | None) -> None:
-    """Who waits for a sync finds out for himself."""
+    """Ignore the result of an early sync. The caller that waits for durability gets any failure itself."""

@@ -1,9 +1,9 @@
-"""The write program: what a statement does to the rows that it writes, compiled from its plan.
+"""Compiles a write's plan into a write program: the steps that turn the supplied values into complete rows.
 
-Literals, parameters, bulk arguments, queries, files, upserts and updates give values of some columns; the steps of
-:mod:`~cratepy.execution.writes.steps` make whole rows of them. :class:`WriteProgram` does that to blocks of rows in columns, whatever is in
-them. :class:`RowInsert` and :class:`RowChange` do it to one row in microseconds, without Arrow, the engine or a thread; they are compiled for one
-version of the table. Where they say None, the row goes in columns, with the same outcome.
+The steps themselves are in :mod:`~cratepy.execution.writes.steps`. `WriteProgram` is the columnar path, which handles
+blocks of any content. `RowInsert` and `RowChange` are the single-row path, which takes microseconds and uses no Arrow,
+engine or thread. They are compiled for one version of the table. When they return None, the row takes the columnar
+path, with the same outcome.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ from cratepy.model.types import UNDEFINED, DataType, Field, innermost
 from cratepy.records import dataclass
 from cratepy.storage.plain_rows import PlainRow
 
-#: The Python types of raw values, which a guessed column takes without a cast.
+#: The Python types of raw values, which a column of inferred type accepts without a cast.
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
-#: What the steps of one row raise if it has to go in columns.
+#: The exceptions by which a single-row step signals that the row must take the columnar path.
 _NOT_BY_ROW: Final = (
     TooLargeForEventLoop,
     CrateError,
@@ -70,26 +70,29 @@ _NOT_BY_ROW: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """What an UPDATE (or ON CONFLICT DO UPDATE) does to a row; Columns in items name table columns by oid."""
+    """The changes that an UPDATE or ON CONFLICT DO UPDATE makes to a row.
+
+    Column references in the items use table oids.
+    """
 
     assignments: tuple[Item, ...]
     generated: tuple[Item, ...]
     checks: tuple[Item, ...]
-    #: Rows for which it is not true stay as they are.
+    #: Rows for which this condition is not true are left unchanged.
     condition: Item | None = None
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()
     returning: tuple[Item, ...] = ()
 
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
-        """Return an error if a column that the changes use has been dropped or renamed."""
+        """Return an error if a column that the changes use has been dropped or renamed, and None otherwise."""
         condition = () if self.condition is None else (self.condition,)
         computed = (*self.assignments, *self.generated, *condition)
         return find_column_conflict(self.table_columns, layout, computed=computed)
 
 
 def update_changes(plan: UpdatePlan) -> Changes:
-    """Return what an UPDATE does to a row."""
+    """Return the assignments, generated columns and checks of an UPDATE plan as `Changes`."""
     return Changes(
         plan.assignments, plan.generated, plan.checks, table_columns=plan.table_columns, returning=plan.returning
     )
@@ -97,7 +100,10 @@ def update_changes(plan: UpdatePlan) -> Changes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteProgram:
-    """What an insert does to its rows; Columns in items name table columns by oid."""
+    """The steps that complete the rows of an insert on the columnar path.
+
+    Column references in the items use table oids.
+    """
 
     table_uuid: str
     table: RelationName
@@ -105,7 +111,8 @@ class WriteProgram:
     defaults: tuple[Item, ...]
     generated: tuple[Item, ...]
     checks: tuple[Item, ...]
-    #: None: a duplicate is an error. An empty tuple of assignments: it is skipped. ``overwrites``: it is replaced.
+    #: The handling of duplicate keys: an error if None, and skipped if it has no assignments. With ``overwrites`` they
+    #: are replaced.
     conflict: Changes | None
     overwrites: bool = False
     #: Targets that may be new columns, and the types of their values; see InsertPlan.
@@ -116,14 +123,18 @@ class WriteProgram:
     returning: tuple[Item, ...] = ()
 
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
-        """Return an error if a column that the insert writes has been dropped or renamed."""
+        """Return an error if a column that the insert writes has been dropped or renamed, and None otherwise."""
         targets = (*self.targets, *(name for name, _ in self.numbered))
         return find_column_conflict(
             self.table_columns, layout, computed=self.generated, targets=targets, defaults=self.defaults
         )
 
     def complete(self, block: RowBlock, engine: Engine, context: StatementContext, take_ids: TakeIds) -> None:
-        """Everything between the target columns and rows that can be written. Bad rows are added to ``block.errors``."""
+        """Turn a block's target columns into writable rows: add defaults and generated columns, check constraints, and
+        set ids.
+
+        Invalid rows are added to ``block.errors``.
+        """
         check_texts(block)
         add_defaults(block, self.defaults, engine, context)
         given = {block.layout.by_oid[oid].name for oid in block.columns}
@@ -139,7 +150,7 @@ class WriteProgram:
 def insert_program(
     plan: InsertPlan, *, targets: tuple[str, ...] | None = None, overwrites: bool = False
 ) -> WriteProgram:
-    """The program of a plan; ``targets`` are those of a file."""
+    """Build the write program of an INSERT plan. COPY FROM passes the file's columns as ``targets``."""
     conflict = plan.conflict
     return WriteProgram(
         table_uuid=plan.table_uuid,
@@ -166,10 +177,13 @@ def insert_program(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowChange:
-    """What an UPDATE or ON CONFLICT DO UPDATE does to one row of a table whose columns are all read and written by row."""
+    """An UPDATE or ON CONFLICT DO UPDATE compiled for the single-row path.
+
+    Every column of the table must support that path.
+    """
 
     layout: TableLayout
-    #: Per assignment: its place in the row, its expression, and what makes its value fit.
+    #: For each assignment: its index in the row, its expression, and the converter for its value.
     assignments: tuple[tuple[int, Expression, ByRow], ...]
     #: Generated columns, then checks.
     steps: tuple[RowStep, ...]
@@ -178,7 +192,10 @@ class RowChange:
     def row(
         self, context: StatementContext, before: Sequence[Any], proposed: Sequence[Any] | None = None
     ) -> PlainRow | None:
-        """The row as it is afterwards; None if it has to go in columns. ``proposed`` is what an insert would have written."""
+        """Return the row ``before`` with the changes applied, or None if it must take the columnar path.
+
+        ``proposed`` is the ``excluded`` row of an upsert.
+        """
         named: dict[int, Any] = {}
         for place, column in enumerate(self.layout.columns):
             named[column.oid] = before[place]
@@ -204,27 +221,31 @@ class RowChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowInsert:
-    """What an INSERT of one row does."""
+    """A single-row INSERT compiled for the single-row path."""
 
     layout: TableLayout
-    #: The row with its literals; all else is None.
+    #: A template row with the literal values filled in and None elsewhere.
     literals: tuple[Any, ...]
-    #: Per parameter: its place in the row, its number, its type, the Python types that need no conversion, and what makes its value fit.
+    #: For each parameter: its index in the row, its number, its type, the Python types that need no cast, and its
+    #: converter.
     parameters: tuple[tuple[int, int, DataType, Set[type], ByRow], ...]
-    #: Per other expression: its place, and what makes its value fit.
+    #: For each other expression: its index in the row, the expression, and its converter.
     computed: tuple[tuple[int, Expression, ByRow], ...]
     #: Generated columns, then checks.
     steps: tuple[RowStep, ...]
     required: tuple[int, ...]
     id_of: Callable[[Sequence[Any], TakeIds], str]
-    #: Of the row's shard, by its id and the row.
+    #: Computes the row's shard key from its id and values.
     place_of: Callable[[ClusterState, str, PlainRow], int]
     skips_duplicates: bool
     #: ON CONFLICT DO UPDATE.
     change: RowChange | None
 
     def row(self, context: StatementContext, take_ids: TakeIds) -> tuple[str, PlainRow] | None:
-        """The id and the row; None if it has to go in columns."""
+        """Build the complete row from the statement's parameters.
+
+        Return its id and the row, or None if it must take the columnar path.
+        """
         row = list(self.literals)
         given = context.parameters
         try:
@@ -247,19 +268,23 @@ class RowInsert:
 
 
 def _given(value: Any, data_type: DataType) -> Any:
+    """Convert a parameter's value to its SQL type, unless it already has that type or the type is undefined."""
     is_exact = value is None or type(value) in exact_types(data_type.kind) or data_type is UNDEFINED
     return value if is_exact else convert_raw(value, data_type)
 
 
 def _on_raw_value(keep: ByRow, data_type: DataType) -> ByRow:
-    """Return ``keep``, which takes raw values, as a function of SQL values of the type."""
+    """Adapt ``keep``, a converter of raw values, so that it accepts SQL values of the given type."""
     if innermost(data_type).kind != "numeric":
         return keep
     return lambda value: keep(raw_value(value, data_type))
 
 
 def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
-    """The plan for one row of this version of its table; None if it needs columns."""
+    """Compile an INSERT for the single-row path against this table version.
+
+    Return None if it needs the columnar path.
+    """
     if plan.rows is None or len(plan.rows) != 1 or plan.returning or plan.new_columns or plan.numbered:
         return None
     if not is_placed_by_row(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
@@ -269,7 +294,7 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
         return None
     values = dict(zip(plan.targets, plan.rows[0], strict=True))
     for item in plan.defaults:
-        # Defaults of parts are for objects, which go in columns.
+        # Defaults of sub-columns apply to objects, which take the columnar path.
         if item.name in layout.position_by_name:
             values.setdefault(item.name, item.expression)
     literals: list[Any] = [None] * len(layout.columns)
@@ -317,13 +342,16 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
 
 
 def row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
-    """The changes for one row of this version of the table; None if they need columns."""
+    """Compile changes for the single-row path against this table version.
+
+    Return None if they need the columnar path.
+    """
     if not is_placed_by_row(layout) or layout.has_costly_analyzers or changes.find_conflict(layout) is not None:
         return None
     if has_widened(changes.table_columns, layout):
         return None
     fits = {column.name: keep_by_row(column) for column in layout.columns}
-    # Columns of the proposed row have the negative ids.
+    # The columns of ``excluded`` have negative ids.
     known = {*layout.by_oid, *(-oid for oid in layout.by_oid)}
     assignments = []
     for item in changes.assignments:
@@ -347,6 +375,7 @@ def row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
 def _row_steps(
     generated: Sequence[Item], checks: Sequence[Item], given: Set[str], layout: TableLayout
 ) -> tuple[RowStep, ...] | None:
+    """Compile generated columns and checks into single-row steps. Return None if one needs the columnar path."""
     steps = []
     if generated:
         steps.append(generated_by_row(generated, given, layout))
@@ -361,14 +390,14 @@ _Program = TypeVar("_Program")
 
 
 class RowPrograms(Generic[_Plan, _Program]):
-    """The programs for one row of the newest plans, bounded; a plan is known by its identity while it is held here."""
+    """A bounded cache of single-row programs, keyed by plan identity. It holds each plan so that its id stays valid."""
 
     def __init__(self, compile_plan: Callable[[_Plan, TableLayout], _Program | None]) -> None:
         self._compile = compile_plan
         self._known: OrderedDict[int, tuple[_Plan, TableLayout, _Program | None]] = OrderedDict()
 
     def of(self, plan: _Plan, layout: TableLayout) -> _Program | None:
-        """The plan's program; None if it needs columns."""
+        """Return the cached or newly compiled single-row program of a plan, or None if it needs the columnar path."""
         known = self._known.get(id(plan))
         if known is not None and known[0] is plan and known[1] is layout:
             return known[2]

@@ -1,7 +1,8 @@
-"""Finds the WHERE in the plan of a search, so that it can be asked again of a row that changed since.
+"""Extracts the WHERE condition from the search plan of an UPDATE or DELETE, to recheck rows that changed since the
+search.
 
-If the search was more than a filter over one table (a subquery, a join) there is none: such a row is changed all the same, as CrateDB does
-for every search.
+There is no such condition if the search is more than a filter over one table (a subquery, a join). A changed row is
+then written regardless, as CrateDB does for every search.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ from cratepy.model.types import BOOLEAN
 
 
 def recheck_of(find: QueryPlan) -> Recheck | None:
-    """How to ask again whether a row of the table is meant."""
+    """Return the condition for rechecking a changed row against a search's WHERE, or None if the plan has no usable
+    one.
+    """
     if find.subplans:
         return None
     scanning = [phase for phase in find.phases if phase.shards or key_read(find) is not None]
@@ -24,6 +27,7 @@ def recheck_of(find: QueryPlan) -> Recheck | None:
 
 
 def _of_relation(relation: Relation) -> Recheck | None:
+    """Return the recheck condition of a scan below filters and projections, or None for any other relation."""
     conditions: list[Expression] = []
     while not isinstance(relation, Scan | KeyRead):
         match relation:
@@ -40,7 +44,10 @@ def _of_relation(relation: Relation) -> Recheck | None:
 
 
 def _recheck(conditions: list[Expression], sources: dict[int, str]) -> Recheck | None:
-    """None if there is nothing to ask, or a condition names something else than stored columns."""
+    """Combine conditions with AND into a `Recheck`.
+
+    Return None if there are none, or if one reads anything but stored columns.
+    """
     if not conditions:
         return None
     condition = conditions[0]

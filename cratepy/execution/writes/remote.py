@@ -1,11 +1,12 @@
-"""Writes that other nodes send to the primaries here, each done once however often it arrives.
+"""Handles the writes that other nodes send to this node's primaries, applying each at most once however often it
+arrives.
 
-In: batches with an operation id. Out: what became of each row, once it is durable. A repeat waits for the first attempt, or is answered
-from memory. The id is in the log, too, so a copy that has become the primary meanwhile knows it. A repeat that is not known here
-either never arrived, then it is executed, or was forgotten because the memory is bounded: then the answer is ``unknown``, never a
-second execution.
+Each batch has a request id, and the reply is sent once the rows are durable. A retry waits for the first attempt or is
+answered from memory. The id is also in the translog, so a newly promoted primary knows it. An unknown retry either
+never arrived, and is then executed, or may have been evicted from the bounded memory, and is then answered with
+``unknown``. It is never executed twice.
 
-A few rows are written at once, and answered when the disk has them; whatever has to wait before that gets a task.
+Small batches are written inline and answered from a callback. Anything that must wait before writing gets a task.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from cratepy.storage.store import ShardStore
 
 
 class RemoteWrites:
-    """See the module."""
+    """The idempotent handler of write requests from other nodes."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore, primary: PrimaryWriter, clock: Clock) -> None:
         self._cluster = cluster
@@ -41,11 +42,13 @@ class RemoteWrites:
         self._primary = primary
         self._clock = clock
         self._schemas = KnownSchemas()
-        #: Outcomes by operation id, also of those that are under way.
+        #: The replies by request id, including those of writes still in progress.
         self._operations: OrderedDict[str, PendingReply] = OrderedDict()
 
     def write(self, request: ShardWrite) -> PendingReply | Awaitable[ShardWritten]:
-        """Answer with what became of the rows."""
+        """Apply a write request unless its id has been seen, and return a pending reply or an awaitable with the rows'
+        outcome.
+        """
         known = self._operations.get(request.op_id)
         if known is not None:
             return known
@@ -53,7 +56,10 @@ class RemoteWrites:
         return outcome if self._write_now(request, outcome) else self._write_later(request, outcome)
 
     def _write_now(self, request: ShardWrite, outcome: PendingReply) -> bool:
-        """Write the rows if nothing has to be waited for before; False: nothing was done."""
+        """Write a small first-attempt request inline, completing ``outcome`` once it is durable or has failed.
+
+        Return False, doing nothing, if the write has to wait for something first.
+        """
         is_small = (
             len(request.ids) <= limits.WRITE_INLINE_ROWS and len(request.rows or b"") <= limits.WRITE_INLINE_BYTES
         )
@@ -78,7 +84,10 @@ class RemoteWrites:
         return True
 
     async def _write_later(self, request: ShardWrite, outcome: PendingReply) -> ShardWritten:
-        """Shielded: the coordinator's connection may break, the write goes on."""
+        """Write a request in a task and return the reply.
+
+        The write is shielded, so it continues if the sender's connection breaks.
+        """
         with trio.CancelScope(shield=True):
             try:
                 outcome.complete(await self._write_once(request))
@@ -91,25 +100,33 @@ class RemoteWrites:
         return written
 
     def _fail(self, op_id: str, outcome: PendingReply, error: CrateError | StaleRouting) -> None:
+        """Complete a request's reply after an error: with the status ``stale`` or ``moved``, or with
+        the error itself.
+        """
         if isinstance(error, StaleRouting):
-            # Nothing was executed: a repeat may try again.
+            # Nothing was executed, so a retry may try again.
             self._operations.pop(op_id, None)
             outcome.complete(ShardWritten(status="stale"))
         elif isinstance(error, OutcomeUnknown):
-            # It is in the log here, and another copy leads: whoever has it there can say so.
+            # The write is in the local translog but another copy is now the primary. That copy knows whether it
+            # survived.
             outcome.complete(ShardWritten(status="moved"))
         else:
             outcome.fail(error)
 
     def logged(self, op_id: str, outcome: PendingReply, result: WriteResult, failure: BaseException | None) -> None:
-        """The disk has the rows, or will never have them."""
+        """Complete a request's reply once its rows are durable, or the wait for durability has failed."""
         if failure is None:
             outcome.complete(written(result))
         else:
-            assert isinstance(failure, CrateError), "of a disk, or of copies"
+            assert isinstance(failure, CrateError), "a failed sync or replication is reported as a CrateError"
             self._fail(op_id, outcome, unconfirmed(failure))
 
     async def _write_once(self, request: ShardWrite) -> ShardWritten:
+        """Wait for the primary, write the batch and wait for durability.
+
+        Reply ``unknown`` to a retry whose id may have been evicted.
+        """
         copy = await self._started_copy(request)
         if copy.definition.version < request.definition_version:
             await self._wait_for_definition(request)
@@ -142,11 +159,16 @@ class RemoteWrites:
             self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
         )
         if copy is None or not may_decide_writes(self._cluster, copy):
-            raise StaleRouting(f"[{request.table_uuid}][{request.shard}] {request.allocation_id} does not lead here")
+            raise StaleRouting(
+                f"[{request.table_uuid}][{request.shard}] {request.allocation_id} is not the primary on this node"
+            )
         return copy
 
     async def _wait_for_definition(self, request: ShardWrite) -> None:
-        """The sender knows a newer definition than this node has applied."""
+        """Wait until this node has applied the table definition that the sender used.
+
+        Raises StaleRouting on timeout.
+        """
         uuid, version = request.table_uuid, request.definition_version
         with trio.move_on_after(limits.WRITE_RETRY_TIMEOUT_S):
             await self._cluster.wait_for(
@@ -157,6 +179,7 @@ class RemoteWrites:
         raise StaleRouting(f"definition {version} of table {uuid} did not arrive")
 
     def _remember(self, op_id: str) -> PendingReply:
+        """Register a new pending reply under a request id, evicting the oldest completed ones beyond the limit."""
         outcome = self._operations[op_id] = PendingReply()
         while len(self._operations) > limits.WRITE_OPERATIONS_REMEMBERED:
             oldest = next(iter(self._operations.values()))
@@ -167,7 +190,7 @@ class RemoteWrites:
 
 
 class _Logged:
-    """Rows that wait for the disk; then the other node is told what became of them."""
+    """A durability waiter that sends the reply to a remote write once its rows are durable."""
 
     __slots__ = ("_op_id", "_outcome", "_result", "_writes")
 

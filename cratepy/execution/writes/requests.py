@@ -1,13 +1,14 @@
-"""What nodes say to each other about rows of shards: writes, gets, counts, refreshes.
+"""Defines the messages between nodes for shard writes, reads by id, counts and refreshes.
 
-Messages only, for ``Transport.request``. Rows of a write travel as one Arrow IPC stream in a bytes field, so that they
-are copied once; a single row of plain values travels as these, in a tenth of the time. SQL values of gets travel as msgpack. A reply's ``status`` tells the coordinator what to do next, so that
-conditions (stale routing) do not need an error class on the wire::
+The rows of a write travel as one Arrow IPC stream in a bytes field, so that they are copied only once. A single tuple
+row travels as its values, which takes a tenth of the time. The SQL values of reads travel as msgpack. A reply's
+``status`` says what the sender should do next, so that conditions such as stale routing need no error class on the
+wire:
 
-    done      the shard decided on every row; ``failures`` are the rows it refused
-    stale     this node does not hold that primary (yet, or any more): wait for a newer state, route again
-    moved     it was logged here, and may or may not be in the log of the copy that leads now: ask that under the same id
-    unknown   a repeat of an operation that this node has forgotten: whether it was executed cannot be told
+  done      the shard processed every row; ``failures`` are the rows that it rejected
+  stale     this node does not hold the primary (yet, or any more): wait for a newer state and route again
+  moved     written here, but perhaps not on the new primary: resend to that copy with the same request id
+  unknown   a retry of a request that this node may have forgotten, so its outcome cannot be determined
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ LARGE_INTEGERS: Final = "shard/large_integers"
 
 
 class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
-    """One batch for one shard; fields as in ``storage.operations.WriteBatch``.
+    """A request to write one batch to one shard, with the fields of ``storage.operations.WriteBatch``.
 
-    ``op_id`` is chosen before the first attempt and kept by every repeat; ``sent_ms_ago`` is the age of the first attempt,
-    0 if this is it. ``definition_version`` is the table definition the rows were built with. With ``schema`` the rows are the
-    values of one plain row.
+    ``op_id`` is the request id, which every retry reuses. ``sent_ms_ago`` is the age of the first attempt, or 0 if this
+    is the first. ``definition_version`` is the version of the table that the rows were built for. If ``schema`` is set,
+    ``rows`` holds the values of one tuple row.
     """
 
     table_uuid: str
@@ -58,7 +59,7 @@ class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def written(result: WriteResult) -> ShardWritten:
-    """The answer for rows that are durable."""
+    """Build the ``done`` reply for a write that is durable."""
     return ShardWritten(
         status="done",
         failures=list(result.failures),
@@ -69,7 +70,10 @@ def written(result: WriteResult) -> ShardWritten:
 
 
 class ShardGet(msgspec.Struct, frozen=True, kw_only=True):
-    """Rows by id, in real time; ``sources`` as of ``Shard.get``. ``for_change``: see ``RowReader.read``."""
+    """A request for a real-time read of rows by id.
+
+    See ``Shard.get`` for ``sources`` and ``RowReader.read`` for ``for_change``.
+    """
 
     table_uuid: str
     shard: int
@@ -88,13 +92,13 @@ class ShardRows(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShardsOf(msgspec.Struct, frozen=True, kw_only=True):
-    """Shards of tables on the node asked: (table uuid, shard). For counts and refreshes."""
+    """A request to count or refresh the given (table uuid, shard) pairs on the receiving node."""
 
     shards: list[tuple[str, int]]
 
 
 class OptimizeShards(msgspec.Struct, frozen=True, kw_only=True):
-    """Shards to merge, and how: see ``Shard.optimize``."""
+    """A request to merge the segments of shards. See ``Shard.optimize`` for the options."""
 
     shards: list[tuple[str, int]]
     max_num_segments: int | None = None
@@ -103,21 +107,25 @@ class OptimizeShards(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LargeIntegers(msgspec.Struct, frozen=True, kw_only=True):
-    """Asks which of the sources hold an integer beyond 2**53 in a node's shards of a table. The reply names those."""
+    """A request for, and the reply with, those ``sources`` that hold an integer beyond 2**53 in a node's shards of a
+    table.
+    """
 
     table_uuid: str
     sources: list[str]
 
 
 class Counted(msgspec.Struct, frozen=True, kw_only=True):
-    """``count`` over the shards that are here; ``missing`` are the ones that are not."""
+    """The reply to a request about shards: the total ``count`` for those on the node, and those that are ``missing``
+    from it.
+    """
 
     count: int = 0
     missing: list[tuple[str, int]] = []
 
 
 def encode_rows(rows: pa.RecordBatch) -> bytes:
-    """A batch as an Arrow IPC stream."""
+    """Serialize a batch as an Arrow IPC stream."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, rows.schema) as writer:
         writer.write_batch(rows)
@@ -126,6 +134,6 @@ def encode_rows(rows: pa.RecordBatch) -> bytes:
 
 
 def decode_rows(data: bytes) -> pa.RecordBatch:
-    """The inverse of :func:`encode_rows`; the arrays point into ``data``."""
+    """Deserialize a batch from `encode_rows` without copying. Its arrays point into ``data``."""
     with pa.ipc.open_stream(pa.py_buffer(data)) as reader:
         return reader.read_next_batch()

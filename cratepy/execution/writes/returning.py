@@ -1,4 +1,4 @@
-"""Computes RETURNING from the rows of a write as they were written or, for DELETE, as they were."""
+"""Evaluates RETURNING over the rows as they were written or, for DELETE, as they were before."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ from cratepy.records import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrittenRows:
-    """Rows that were written: their places in the statement, columns by oid, ids and (seq_no, primary term, version).
+    """Written rows: their positions in the statement, their columns by oid, their ids, and their (seq_no, primary term,
+    version).
 
-    ``columns`` may have system columns, too, by their ids; they go before what follows from ids and versions.
+    ``columns`` may also hold system columns by id, which take precedence over the values derived from ids and versions.
     """
 
     positions: Sequence[int]
@@ -34,7 +35,7 @@ class WrittenRows:
     versions: Sequence[tuple[int, int, int] | None]
 
     def moved(self, rows: int) -> WrittenRows:
-        """The same rows, counted from further on."""
+        """Return the same rows with their positions increased by ``rows``."""
         return replace(self, positions=[position + rows for position in self.positions]) if rows else self
 
 
@@ -49,12 +50,13 @@ def returning_result(
     engine: Engine,
     context: StatementContext,
 ) -> Result:
-    """The result set of a write with RETURNING."""
+    """Evaluate the RETURNING items over the written rows, and return them as a result in statement order."""
     batches = [_computed(items, piece, layout, engine, context) for piece in pieces]
     positions = [position for piece in pieces for position in piece.positions]
     order = sorted(range(len(positions)), key=positions.__getitem__)
     if order != list(range(len(positions))):
-        # Upserts: pieces interleave. Rows are put in order by slicing: views of text have no take kernel.
+        # The inserted and updated rows of an upsert interleave. Reorder by slicing, since Arrow cannot take from string
+        # views.
         whole = pa.concat_batches(batches)
         batches = [pa.concat_batches([whole.slice(place, 1) for place in order])]
     return Result(columns=returning_columns(items), batches=[batch for batch in batches if batch.num_rows])
@@ -93,6 +95,7 @@ def _system_values(name: str, piece: WrittenRows, layout: TableLayout) -> list[A
 
 
 def _documents(piece: WrittenRows, layout: TableLayout) -> list[dict[str, Any]]:
+    """Return each written row as a dict of its non-null columns, for ``_doc`` and ``_raw``."""
     documents: list[dict[str, Any]] = [{} for _ in piece.ids]
     for column in layout.columns:
         array = piece.columns.get(column.oid)

@@ -1,12 +1,11 @@
-"""The coordinator's side of a write: rows to shards, shards to primaries, and what became of each row.
+"""Routes the rows of a write to the primaries of their shards, and collects the outcome of each row.
 
-In: ids, shard numbers and an Arrow batch of rows at rest. Out: a :class:`WriteReport` that says of every row whether it was
-written, refused by its shard (duplicate, conflict, missing) or lost to an error of its shard. A module of its own because
-routing that goes stale under a write is one policy for inserts, updates, deletes and COPY.
+The result is a `WriteReport`: each row was written, rejected by its shard (duplicate, conflict, missing), or failed
+with its shard. Inserts, updates, deletes and COPY share this module so that they handle stale routing in the same way.
 
-A shard on this node is written directly: nothing is encoded, no other task starts. Other nodes get ``shard/write``, as often as it
-takes (:mod:`cratepy.execution.writes.attempts`). A single row needs no task at all, wherever its shard is:
-:meth:`WriteRouter.begin_row`.
+A local primary is written directly, without encoding or another task. Other nodes get ``shard/write`` requests, with
+retries (:mod:`cratepy.execution.writes.attempts`). A single row needs no task at all, wherever its shard is; see
+`WriteRouter.write_row_nowait`.
 """
 
 from __future__ import annotations
@@ -36,9 +35,9 @@ from cratepy.storage.shard import Shard
 
 @dataclass(slots=True)
 class WriteReport:
-    """What became of the rows: refused ones, failed ones; all others are written and durable.
+    """The rejected and failed rows of a write. All other rows are written and durable.
 
-    ``versions[i]`` is (seq_no, primary_term, version) of a written row, None otherwise; only filled if asked for.
+    If requested, ``versions[i]`` is the (seq_no, primary_term, version) of a written row, and None for other rows.
     """
 
     refused: dict[int, str] = field(default_factory=dict)
@@ -52,12 +51,12 @@ class WriteReport:
 
 @dataclass(frozen=True, slots=True)
 class _LocalPart:
-    """A part whose primary is on this node."""
+    """A shard batch whose primary is on this node."""
 
     part: Part
     copy: Shard
     primary_term: int
-    #: Its name in the log, if other copies may have to be asked what became of it.
+    #: The request id in the translog, set if a replica may later have to determine the outcome.
     op_id: str
     begun_at: float
 
@@ -68,7 +67,7 @@ class _LocalPart:
 
 @dataclass(frozen=True, slots=True)
 class Begun:
-    """Rows that are in the logs of their shards, all on this node; what is left is to wait for the disk."""
+    """A write whose rows are all in the translogs of local primaries, so that only the wait for durability remains."""
 
     writes: RowWrites
     local: list[_LocalPart]
@@ -85,10 +84,11 @@ class WriteRouter:
         self._requests = WriteRequests(cluster)
 
     def begin(self, writes: RowWrites, *, only_if_new: bool = False) -> Begun | None:
-        """Write all rows on this thread, a worker's, if all their shards are here and have room; then :meth:`write` them.
+        """Write all rows on the calling worker thread, if all their primaries are local and the buffer has capacity.
 
-        None: nothing was done, ``write`` does it all. A thread less to wait for than with ``write`` alone. With ``only_if_new``
-        nothing is done either if one of the ids may exist.
+        The caller must then pass the result to `write`; this saves one thread switch. Return None if nothing was
+        written, in which case `write` does everything. With ``only_if_new``, nothing is written if one of the ids may
+        exist.
         """
         if not self._primary.has_room:
             return None
@@ -103,9 +103,10 @@ class WriteRouter:
     async def write(
         self, writes: RowWrites, *, wants_versions: bool = False, begun: Begun | None = None
     ) -> WriteReport:
-        """Write all rows; returns when every shard has answered or failed. Errors of a shard are errors of its rows.
+        """Write all rows, and return their outcomes once every shard has replied or failed. A shard's error fails its
+        rows.
 
-        Raises PartitionUnknown if a partition was dropped since the rows were placed: nothing was written.
+        Raises PartitionUnknown, before writing anything, if a partition was dropped after the rows were assigned to it.
         """
         report = WriteReport()
         if wants_versions:
@@ -148,9 +149,9 @@ class WriteRouter:
         row: PlainRow | None,
         outcome_of: OutcomeOf,
     ) -> BegunWrite | None:
-        """One row on its way without waiting for anything: in the log of its shard, or sent to the node that has it.
+        """Start a single-row write without waiting: apply it to a local primary, or send it to the primary's node.
 
-        ``place``: of its shard. None: nothing was done. Raises StaleRouting, then nothing was done, and CrateError.
+        Return None if nothing was done. Raises CrateError, or StaleRouting if nothing was written.
         """
         state = self._cluster.state
         try:
@@ -187,7 +188,11 @@ class WriteRouter:
         primary_term: int,
         expected: tuple[int, int] | None = None,
     ) -> BegunWrite | None:
-        """:meth:`begin_row` with a primary on this node; ``expected``: what the row that exists has to be."""
+        """Apply a single-row write to a local primary without waiting, and return it as pending, or None if nothing was
+        written.
+
+        ``expected`` is the (seq_no, primary term) that the existing row must have.
+        """
         op_id = "" if copy.confirmation is None else self._clock.new_id()
         if kind == "insert":
             assert row is not None
@@ -215,7 +220,7 @@ class WriteRouter:
         return LoggedRow(self._primary, copy, position, outcome, lambda: self._settle(part, op_id, sent_at, outcome_of))
 
     async def _settle(self, part: Part, op_id: str, sent_at: float, outcome_of: OutcomeOf) -> Told:
-        """What became of a row that may have been written when its primary was lost."""
+        """Determine the result of an in-doubt single-row write by resending it with the same request id."""
         done = await self._attempts(part, op_id, sent_at).run()
         return outcome_of(bool(done.failures))
 
@@ -231,6 +236,7 @@ class WriteRouter:
         )
 
     async def _finish_local(self, logged: list[tuple[_LocalPart, WriteResult]], report: WriteReport) -> None:
+        """Wait until the local batches are durable, and record their outcomes in the report."""
         if not logged:
             return
         try:
@@ -243,7 +249,10 @@ class WriteRouter:
                 _record(report, one.part, written(result))
 
     async def _finish_alone(self, one: _LocalPart, result: WriteResult, report: WriteReport) -> None:
-        """A shard of several has failed, or another copy leads it now."""
+        """Wait for one local batch to be durable after the combined wait has failed, and record its outcome.
+
+        If its primary has failed or been demoted, the batch is resent to the new primary where there is one.
+        """
         try:
             await self._primary.wait_durable([(one.copy, result.position)])
         except OutcomeUnknown as error:
@@ -255,7 +264,10 @@ class WriteRouter:
             _record(report, one.part, written(result))
 
     def _placed(self, writes: RowWrites) -> tuple[list[_LocalPart], list[Part]]:
-        """The parts whose primaries are on this node, and the others. Raises PartitionUnknown: nothing is written then."""
+        """Split a write by shard, and return the batches with local primaries and the others.
+
+        Raises PartitionUnknown.
+        """
         local: list[_LocalPart] = []
         remote: list[Part] = []
         state, now = self._cluster.state, self._clock.monotonic()
@@ -269,7 +281,9 @@ class WriteRouter:
         return local, remote
 
     def local_copy(self, state: ClusterState, definition: TableDefinition, shard: int) -> tuple[Shard | None, int]:
-        """The shard's primary and its term if it is open on this node, else None."""
+        """Return a shard's primary and its term if it is open on this node and may accept writes, and otherwise (None,
+        0).
+        """
         table = state.tables.get(definition.uuid)
         if table is None or table.definition.is_sealed:
             return None, 0
@@ -292,6 +306,7 @@ class WriteRouter:
         op_id: str = "",
         sent_at: float | None = None,
     ) -> None:
+        """Write one shard batch with retries, following a resize if necessary, and record the outcome in the report."""
         try:
             async with in_flight or trio.Semaphore(1):
                 done = await self._attempts(part, op_id, sent_at).run()
@@ -307,13 +322,15 @@ class WriteRouter:
             _record(report, part, done)
 
     async def _write_resized(self, part: Part, resized: TableDefinition, report: WriteReport) -> None:
-        """Rows that no shard of before a resize has taken go to the shards that have their place now."""
+        """Write a batch that the old shards did not accept to the shards of the resized table, and
+        record the outcome.
+        """
         rows, writes = placed_again(part.writes, resized)
         again = WriteReport(versions=[None] * len(rows))
         for one in split(writes):
             await self._write_part(one, again)
         positions = rows if part.positions is None else [part.positions[row] for row in rows]
-        # A delete may have gone to every shard: the row is missing if none of them says anything else.
+        # A delete may have gone to every shard. The row is missing only if all of them say so.
         answers = {position: at for at, position in enumerate(positions)}
         answers |= {position: at for at, position in enumerate(positions) if again.refused.get(at) != "missing"}
         answers |= {position: at for at, position in enumerate(positions) if again.versions[at] is not None}
@@ -341,11 +358,13 @@ def _one_row(
 
 
 def _fail(report: WriteReport, part: Part, error: CrateError) -> None:
+    """Record an error for every row of a shard batch."""
     positions = range(len(part.writes.ids)) if part.positions is None else part.positions
     report.errors.update(dict.fromkeys(positions, error))
 
 
 def _record(report: WriteReport, part: Part, done: ShardWritten) -> None:
+    """Copy the rejected rows and the versions from a primary's reply into the report."""
     positions = part.positions
     for row, reason in done.failures:
         report.refused[row if positions is None else positions[row]] = reason

@@ -1,6 +1,6 @@
-"""Rows of a write while they are completed, in columns: a :class:`RowBlock`.
+"""Defines `RowBlock`, the columnar form of a write's rows while they are being completed.
 
-A row that has failed keeps its place (as NULLs) until the block is cut.
+A failed row keeps its position, filled with NULLs, until the valid rows are extracted.
 """
 
 from __future__ import annotations
@@ -19,13 +19,15 @@ from cratepy.model.partitions import PartitionValues
 from cratepy.model.schema import Keys, allowed_columns, total_columns
 from cratepy.records import dataclass
 
-#: The values of one target column: SQL values, or an array in flight or at rest.
+#: The values of one target column: a list of SQL values, or an array in the execution or storage representation.
 TargetValues: TypeAlias = list[Any] | pa.Array
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionedRows:
-    """Which partition each row belongs to: ``values[codes[i]]``; and the hash that chooses its shard there."""
+    """The partition of each row, ``values[codes[i]]``, and the routing hash that chooses its shard in
+    that partition.
+    """
 
     values: list[PartitionValues]
     codes: np.ndarray[Any, np.dtype[np.int64]]
@@ -34,22 +36,26 @@ class PartitionedRows:
 
 @dataclass(slots=True)
 class RowBlock:
-    """Rows on their way; ``columns`` are arrays at rest by oid, all ``count`` long; a missing column is all NULL."""
+    """The rows of a write, in columns.
+
+    ``columns`` maps oids to stored arrays of ``count`` rows; a missing column is all NULL.
+    """
 
     layout: TableLayout
     count: int
     columns: dict[int, pa.Array]
     errors: dict[int, CrateError] = field(default_factory=dict)
-    #: Rows (of a file) that do not name a column by its oid, though others do: their NULL was not given.
+    #: For each column oid, the rows of a file that omit the column although other rows have it. Their NULL is not
+    #: explicit.
     absent: dict[int, frozenset[int]] = field(default_factory=dict)
     ids: Sequence[str] = ()
-    #: The place of each row's shard, see :mod:`cratepy.model.partitions`.
+    #: The shard key of each row; see :mod:`cratepy.model.partitions`.
     shards: np.ndarray[Any, np.dtype[np.int64]] = field(default_factory=lambda: np.zeros(0, dtype=np.int64))
-    #: Of a partitioned table; its places are known when all of these partitions are there.
+    #: Set for a partitioned table. The shard keys are known once all of these partitions exist.
     partitioned: PartitionedRows | None = None
-    #: A node of the cluster can neither widen a type nor record large integers.
+    #: True if some node of the cluster can neither widen types nor record large integers.
     has_older_nodes: bool = False
-    #: The guessed integers, by column name, that get their first value beyond 2**53 from these rows.
+    #: The inferred integer columns and keys that get their first value beyond 2**53 from these rows.
     large_integers: set[tuple[str, Keys]] = field(default_factory=set)
     #: The rows with a value that was kept without a sub-column, by column name, keys and reason.
     conflicts: dict[tuple[str, Keys, str], list[int]] = field(default_factory=dict)
@@ -66,12 +72,12 @@ class RowBlock:
         return True
 
     def release_column(self) -> None:
-        """Take back one :meth:`reserve_column`."""
+        """Undo one call of `reserve_column`."""
         assert self._free_columns is not None
         self._free_columns += 1
 
     def good_rows(self) -> np.ndarray[Any, np.dtype[np.int64]] | None:
-        """The places of the rows without an error; None if all are good."""
+        """Return the indexes of the rows without an error, or None if no row has an error."""
         if not self.errors:
             return None
         keep: np.ndarray[Any, np.dtype[np.bool_]] = np.ones(self.count, dtype=bool)
@@ -79,7 +85,7 @@ class RowBlock:
         return np.flatnonzero(keep)
 
     def batch(self) -> pa.RecordBatch:
-        """The rows as a batch at rest with every column of the table."""
+        """Return the rows as a batch in the storage representation, with every column of the table."""
         columns, count = self.columns, self.count
         arrays = [
             array
@@ -91,6 +97,6 @@ class RowBlock:
 
 
 def json_texts(values: Sequence[Any]) -> pa.Array:
-    """Objects as a column at rest."""
+    """Encode objects as an array of JSON strings, which is their storage representation."""
     encode = msgspec.json.encode
     return pa.array([None if value is None else encode(value).decode() for value in values], type=pa.string())

@@ -1,6 +1,7 @@
-"""Computes the expressions of a write (defaults, generated columns, checks, assignments, RETURNING) over its rows with the engine.
+"""Evaluates a write's expressions (defaults, generated columns, checks, assignments, RETURNING) over its rows with the
+engine.
 
-If a batch fails it is halved until the bad rows stand alone: the error belongs to them.
+A batch that fails is bisected until the failing rows are isolated, so that each error is attributed to its row.
 """
 
 from __future__ import annotations
@@ -32,9 +33,10 @@ _Arguments = TypeVarTuple("_Arguments")
 async def computed(
     context: StatementContext, compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments
 ) -> _Result:
-    """Call ``compute`` on the event loop, or on a thread if it calls users' functions or meets large values.
+    """Call ``compute`` on the event loop, or on a thread if the statement calls user-defined functions or meets large
+    values.
 
-    It is called a second time in the last case, so repeating it has to be harmless.
+    With large values it is called a second time, so it must be safe to repeat.
     """
     if not context.calls_user_functions:
         with contextlib.suppress(TooLargeForEventLoop):
@@ -43,12 +45,15 @@ async def computed(
 
 
 def columns_of(items: Iterable[Item]) -> dict[int, Column]:
-    """The columns that the items name, by id."""
+    """Return the columns that the items' expressions read, keyed by id."""
     return {part.id: part for item in items for part in subexpressions(item.expression) if isinstance(part, Column)}
 
 
 def is_deterministic(expression: Expression) -> bool:
-    """Whether the same row always gives the same value; ``now()`` does within a statement."""
+    """Return True if the expression always gives the same value for the same row.
+
+    ``now()`` does so within a statement.
+    """
     for part in subexpressions(expression):
         if isinstance(part, Call):
             try:
@@ -61,12 +66,14 @@ def is_deterministic(expression: Expression) -> bool:
 
 
 def parameter_column_id(index: int) -> int:
-    """The column that stands for a parameter; positive, as the engine's names of columns must be."""
+    """Return the column id that stands for a parameter. It is positive, as the engine's column names require."""
     return index + 2
 
 
 def with_columns_for_parameters(expression: Expression) -> Expression:
-    """The expression with every Parameter ``i`` as a Column of :func:`parameter_column_id`: for many parameter rows at once."""
+    """Replace each parameter in an expression with a column reference, so that it can be evaluated for many parameter
+    rows at once.
+    """
 
     def change(part: Expression) -> Expression | None:
         if not isinstance(part, Parameter):
@@ -84,9 +91,10 @@ def evaluate(
     context: StatementContext,
     errors: dict[int, CrateError],
 ) -> list[pa.Array]:
-    """One array in flight per item, ``count`` rows each; rows that cannot be computed are NULL and in ``errors``.
+    """Evaluate each item over ``count`` rows, and return one array per item in the execution representation.
 
-    ``columns`` are arrays by id, at rest or in flight; one that is missing is all NULL.
+    Rows that fail are NULL and are added to ``errors``. ``columns`` maps ids to arrays in either representation, and a
+    missing column is all NULL.
     """
     if not items:
         return []
@@ -100,7 +108,7 @@ def evaluate(
     pieces, size = [], 0
     for piece in _halved(engine, items, batch, context, errors, 0):
         pieces.append(piece)
-        # Rows may share their texts here, but each is written with a copy of its own.
+        # Rows may share string buffers here, but each is written with its own copy.
         size += sum(map(copied_bytes, piece.columns))
         if size >= limits.LARGE_BATCH_BYTES:
             reserve("the values of a write", size)
@@ -119,13 +127,18 @@ def _halved(
     errors: dict[int, CrateError],
     offset: int,
 ) -> Iterator[pa.RecordBatch]:
+    """Yield the evaluated items for a batch, bisecting it on errors.
+
+    A single row that fails yields NULLs and is added to ``errors``.
+    """
     try:
         yield engine.evaluate(items, batch, context)
         return
     except ScriptStopped:
         raise
     except CircuitBreaking:
-        # Lack of memory is no fault of a row, so no row may be skipped for it. The engine has tried shorter batches.
+        # Lack of memory is not a row's fault, so no row may be skipped for it. The engine has already tried smaller
+        # batches.
         if batch.num_rows <= 1 or batch.num_rows > PYTHON_ROWS_MAX:
             raise
     except CrateError as error:
@@ -142,6 +155,10 @@ def _halved(
 
 
 def _in_flight(array: pa.Array | None, column: Column, count: int) -> pa.Array:
+    """Cast a column's array to its execution type, or return NULLs if it is missing.
+
+    Raises VersionConflict if its type changed.
+    """
     wanted = arrow_type(column.type)
     if array is None:
         return pa.nulls(count, wanted)

@@ -1,10 +1,12 @@
-"""UPDATE, upsert and DELETE of one row by its key, without waiting for anything.
+"""Starts an UPDATE, upsert or DELETE of one row by its key, inline on the event loop.
 
-There is no search and no Arrow, but one look at the row where its primary is. What that does is what the general way does
-(:mod:`~cratepy.execution.writes.changes`), which takes whatever is None here; nothing was done then.
+This fast path needs no search and no Arrow, only one read of the row on its primary. It gives the same result as the
+general path (:mod:`~cratepy.execution.writes.changes`), which takes over whenever a function here returns None without
+having written anything.
 
-A change of a row goes this way if the shard is on this node and the plan has a :class:`~cratepy.execution.writes.program.RowChange`. If somebody else
-changes the row meanwhile, the general way looks at it again.
+An update or upsert qualifies if its primary is on this node and its plan compiles to a
+:class:`~cratepy.execution.writes.program.RowChange`. If a concurrent write changes the row first, the general path
+reads it again.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from cratepy.storage.plain_rows import PlainRow
 
 
 class SingleChanges:
-    """Changes single rows; what updates need is worked out once per plan."""
+    """The fast path for single-row updates, upserts and deletes. Updates are compiled once per plan."""
 
     def __init__(
         self, *, cluster: ClusterService, router: WriteRouter, primary: PrimaryWriter, key_reads: KeyReads
@@ -36,9 +38,9 @@ class SingleChanges:
         self._updates = RowPrograms(_row_update)
 
     def begin_update(self, plan: UpdatePlan, layout: TableLayout, context: StatementContext) -> BegunWrite | None:
-        """The change into the log of its shard, without waiting for anything; None: nothing was done.
+        """Start a single-row UPDATE on a local primary without waiting. Return None if nothing was done.
 
-        Raises StaleRouting, then nothing was done, and CrateError.
+        Raises CrateError, or StaleRouting if nothing was written.
         """
         if not is_open(AccessPath.SINGLE_WRITES, context.settings):
             return None
@@ -49,14 +51,20 @@ class SingleChanges:
     def begin_upsert(
         self, insert: RowInsert, row_id: str, proposed: PlainRow, context: StatementContext
     ) -> BegunWrite | None:
-        """As :meth:`begin_update`."""
+        """Start a single-row INSERT … ON CONFLICT DO UPDATE on a local primary without waiting.
+
+        Return None if nothing was done.
+        """
         assert insert.change is not None
         return self._begin(insert.change, row_id, proposed, context)
 
     def _begin(
         self, change: RowChange, row_id: str, proposed: PlainRow | None, context: StatementContext
     ) -> BegunWrite | None:
-        """Change the row; without one insert what is proposed."""
+        """Read a row from its local primary and write the changed row, or insert ``proposed`` if it does not exist.
+
+        Return None if nothing was done and the general path must run.
+        """
         layout, state = change.layout, self._cluster.state
         place = place_of_id(state, layout.definition, row_id) if layout.partitioned_by else layout.shard_of(row_id)
         try:
@@ -80,7 +88,10 @@ class SingleChanges:
         )
 
     def begin_delete(self, plan: DeletePlan, layout: TableLayout, context: StatementContext) -> BegunWrite | None:
-        """As :meth:`begin_update`."""
+        """Start a single-row DELETE by key, locally or on another node, without waiting.
+
+        Return None if nothing was done.
+        """
         if not is_by_one_key(plan) or layout.routing is not None or layout.partitioned_by:
             return None
         if not is_open(AccessPath.SINGLE_WRITES, context.settings):
@@ -95,16 +106,19 @@ class SingleChanges:
 
 
 def _raced(is_refused: bool) -> int | None:
-    """Somebody was faster: the general way looks at the row again."""
+    """Return a row count of 1, or None if a concurrent write caused a rejection and the general path must retry."""
     return None if is_refused else 1
 
 
 def _deleted(is_refused: bool) -> int:
+    """Return the row count of a single-row DELETE: 0 if the row was missing, and otherwise 1."""
     return 0 if is_refused else 1
 
 
 def is_by_one_key(plan: UpdatePlan | DeletePlan) -> bool:
-    """One key, and nothing that needs the row that was seen."""
+    """Return True if the statement addresses exactly one primary key and has no further filter, RETURNING or version
+    check.
+    """
     read = key_read(plan.find)
     return (
         read is not None

@@ -1,12 +1,11 @@
-"""The steps that complete the rows of a write, each for one row and for a block of rows in columns.
+"""Implements the steps that complete the rows of a write, each in a single-row form and a columnar form.
 
-::
+  UTF-8 → defaults → generated columns → key not NULL → NOT NULL → lengths → analyzers → CHECK → id → shard
 
-    texts are UTF-8 → defaults → generated columns → key not NULL → NOT NULL → lengths → analyzers → CHECK → id → shard
-
-The two forms of a step stand side by side. The row's form does what the columns' form does, or raises: then the row goes in columns, whose
-form alone tells errors. What a row's form is made of is found once per plan and table version; None means that the step needs columns.
-The ids are in :mod:`~cratepy.execution.writes.identity`, the lengths in :mod:`~cratepy.execution.writes.lengths`.
+The single-row form of a step either does the same as the columnar form or raises, which sends the row to the columnar
+path. Only the columnar form produces error messages. Single-row forms are compiled once per plan and table version, and
+None means that the step needs the columnar path. Ids are computed in :mod:`~cratepy.execution.writes.identity`, and
+lengths are checked in :mod:`~cratepy.execution.writes.lengths`.
 """
 
 from __future__ import annotations
@@ -39,13 +38,15 @@ from cratepy.model.types import BOOLEAN, JSON, DataType, innermost
 from cratepy.model.utf8 import bad_texts, mended
 from cratepy.storage.text.fields import refused_rows
 
-#: A step of one row: changes its values, which are in the order of the table's columns. Raises ValueError or CrateError if the row has to go
-#: in columns.
+#: A single-row step. It modifies the row's values, which are in table column order, and raises ValueError or CrateError
+#: if the row must take the columnar path.
 RowStep: TypeAlias = Callable[[list[Any], StatementContext], None]
 
 
 def is_computed_by_row(expression: Expression, data_type: DataType, columns: Container[int]) -> bool:
-    """Whether Python computes a value of the type from these columns of a row."""
+    """Return True if the single-row path can evaluate the expression: it has the given type, reads only ``columns``,
+    and has no subquery.
+    """
     return _is_alike(expression.type, data_type) and all(
         part.id in columns if isinstance(part, Column) else not isinstance(part, SubqueryValue)
         for part in subexpressions(expression)
@@ -53,14 +54,17 @@ def is_computed_by_row(expression: Expression, data_type: DataType, columns: Con
 
 
 def _is_alike(left: DataType, right: DataType) -> bool:
-    """Whether the types are the same but for lengths, which are looked at by row."""
+    """Return True if two types have the same kind at every array level, ignoring lengths, which are checked per row."""
     if left.element is not None and right.element is not None:
         return _is_alike(left.element, right.element)
     return left.kind == right.kind
 
 
 def check_texts(block: RowBlock) -> None:
-    """Refuse rows with a text that is not UTF-8, before the engine sees it: what it does with one is not defined."""
+    """Fail the rows that have a string with invalid UTF-8, and repair the array.
+
+    The engine's behaviour on such strings is undefined.
+    """
     for oid, array in block.columns.items():
         bad = bad_texts(array)
         if bad:
@@ -74,14 +78,20 @@ def check_texts(block: RowBlock) -> None:
 
 
 class NumbersWanted(Exception):
-    """So many rows of a block wait for a number, by column. Drawing may have to wait, which no step can."""
+    """Raised when a block needs more sequence values, with the count per column.
+
+    Allocating them may have to wait, which a step cannot do.
+    """
 
     def __init__(self, counts: dict[str, int]) -> None:
         self.counts = counts
 
 
 def add_numbers(block: RowBlock, names: Iterable[str], numbers: Mapping[str, list[int]]) -> None:
-    """Numbers of sequences in the place of these columns' NULLs. Raises NumbersWanted."""
+    """Replace the NULLs in the named columns with preallocated sequence values.
+
+    Raises SequenceValuesNeeded if there are too few.
+    """
     rows = {name: _null_rows(block, block.layout.column(name).oid) for name in names}
     if wanted := {name: len(nulls) for name, nulls in rows.items() if len(nulls) > len(numbers.get(name, ()))}:
         raise NumbersWanted(wanted)
@@ -96,7 +106,7 @@ def add_numbers(block: RowBlock, names: Iterable[str], numbers: Mapping[str, lis
 
 
 def add_defaults(block: RowBlock, defaults: Sequence[Item], engine: Engine, context: StatementContext) -> None:
-    """The defaults of columns that have no values."""
+    """Fill in the defaults of the columns and sub-columns for which the block has no values."""
     layout = block.layout
     computed: list[Item] = []
     for item in defaults:
@@ -121,7 +131,7 @@ def add_defaults(block: RowBlock, defaults: Sequence[Item], engine: Engine, cont
 
 
 def _add_part_defaults(block: RowBlock, items: Sequence[Item], engine: Engine, context: StatementContext) -> None:
-    """Defaults of parts, in objects that are there and do not name them."""
+    """Set the defaults of sub-columns in non-null objects that omit them."""
     for item in items:
         base, keys = split_path(item.name)
         column = block.layout.find(base)
@@ -143,13 +153,16 @@ def _add_part_defaults(block: RowBlock, items: Sequence[Item], engine: Engine, c
 
 
 def _repeated(value: Any, column: ColumnDefinition, count: int) -> pa.Array:
-    """The same SQL value ``count`` times, as a column at rest."""
+    """Return a stored array that repeats one SQL value ``count`` times."""
     one = column_of_values([value], column.type)
     return one if count == 1 else one.take(pa.array(np.zeros(count, dtype=np.int64)))
 
 
 def generated_by_row(items: Sequence[Item], given: Set[str], layout: TableLayout) -> RowStep | None:
-    """Computes generated columns; ``given`` are the columns that have values already."""
+    """Compile a single-row step that computes generated columns, or return None if one needs the columnar path.
+
+    ``given`` names the columns that already have values, which the step compares with the computed ones.
+    """
     steps = []
     for item in items:
         column = layout.column(item.name)
@@ -176,7 +189,10 @@ def generated_by_row(items: Sequence[Item], given: Set[str], layout: TableLayout
 def add_generated(
     block: RowBlock, items: Sequence[Item], given: Set[str], engine: Engine, context: StatementContext
 ) -> None:
-    """Compute generated columns; a value that was given must be the computed one, unless that is by chance."""
+    """Compute a block's generated columns.
+
+    A value in a ``given`` column must equal the computed one, unless the expression is nondeterministic.
+    """
     layout = block.layout
     wanted = [item for item in items if item.name not in given or is_deterministic(item.expression)]
     if not wanted:
@@ -191,7 +207,7 @@ def add_generated(
 
 
 def _compare_generated(block: RowBlock, column: ColumnDefinition, given: pa.Array, computed: pa.Array) -> None:
-    """A value given for a generated column must be the one that is computed; an error of the row otherwise."""
+    """Fail each row whose explicit value for a generated column differs from the computed value."""
     if given.equals(computed):
         return
     absent = block.absent.get(column.oid, frozenset())
@@ -209,12 +225,12 @@ def _compare_generated(block: RowBlock, column: ColumnDefinition, given: pa.Arra
 
 
 def required_by_row(layout: TableLayout) -> tuple[int, ...]:
-    """The places of a row that must not be NULL: its key and its NOT NULL columns."""
+    """Return the indexes of the columns that must not be NULL: the primary key and the NOT NULL columns."""
     return *layout.key_places, *(layout.position_by_name[column.name] for column in layout.required)
 
 
 def check_key(block: RowBlock) -> None:
-    """No column of the key is NULL."""
+    """Fail each row that has a NULL in its primary key."""
     layout = block.layout
     for oid, leaf in zip(layout.key, layout.key_leaves, strict=True):
         for row in _rows_without(key_column(block, oid, leaf), block.count):
@@ -222,7 +238,9 @@ def check_key(block: RowBlock) -> None:
 
 
 def check_columns(block: RowBlock) -> None:
-    """NOT NULL, the lengths of types, and texts that no index can take."""
+    """Fail each row that violates NOT NULL or a length limit, has invalid JSON, or has a string that an analyzer
+    rejects.
+    """
     for column in block.layout.required:
         for row in _null_rows(block, column.oid):
             block.errors.setdefault(row, NotNullViolation(f'"{column.name}" must not be null'))
@@ -250,6 +268,7 @@ def _null_rows(block: RowBlock, oid: int) -> Sequence[int]:
 
 
 def _rows_without(array: pa.Array | None, count: int) -> Sequence[int]:
+    """Return the indexes of an array's NULLs, or all ``count`` indexes if the array is None."""
     if array is None:
         return range(count)
     if not array.null_count:
@@ -259,7 +278,10 @@ def _rows_without(array: pa.Array | None, count: int) -> Sequence[int]:
 
 
 def checks_by_row(checks: Sequence[Item], layout: TableLayout) -> RowStep | None:
-    """CHECK constraints."""
+    """Compile a single-row step that raises ValueError if a CHECK constraint is false.
+
+    Return None if one needs the columnar path.
+    """
     if not all(is_computed_by_row(item.expression, BOOLEAN, layout.by_oid) for item in checks):
         return None
     oids = tuple(layout.by_oid)
@@ -280,7 +302,10 @@ def run_checks(
     *,
     shown: Sequence[ColumnDefinition],
 ) -> None:
-    """CHECK constraints: false is a violation, NULL is not. ``shown`` are the columns whose values the message lists."""
+    """Fail each row for which a CHECK constraint is false; NULL passes.
+
+    The message lists the values of the ``shown`` columns.
+    """
     if not checks or len(block.errors) == block.count:
         return
     texts = {check.name: check.sql for check in block.layout.definition.checks}

@@ -1,17 +1,18 @@
-"""The optimistic loop: read the newest version of rows, change them, write each under the version that was read.
+"""Updates rows with optimistic concurrency control: reads the latest version, changes it, and writes it if it is still
+current.
 
-UPDATE and ON CONFLICT DO UPDATE are the same loop. No acknowledged change of somebody else may be overwritten blindly::
+UPDATE and ON CONFLICT DO UPDATE share this loop, which never blindly overwrites another writer's acknowledged change:
 
-    pending ─► read newest ─► still wanted? ─► compute ─► write if version is the one read ─► done
-       ▲                                                        │ conflict
-       └────────────────────────────────────────────────────────┘
+  pending ─► read latest ─► still matches? ─► compute ─► write if version is unchanged ─► done
+     ▲                                                       │ conflict
+     └───────────────────────────────────────────────────────┘
 
-A row is written back whole, so it has to be read whole: each read uses the newest definition of the table, and is
-repeated if the table has gained a column meanwhile.
+A row is written back whole, so it must be read whole. Each read uses the latest table definition, and is repeated if
+the table has gained a column in the meantime.
 
-An id that stands in the statement twice is changed twice, in order. For a few rows whose primaries are on this node there is
-no await between the read and the write, so there is nothing to conflict with. Source: CrateDB's ``TransportShardUpsertAction``
-(retry on version conflict); PostgreSQL's EvalPlanQual for looking at the predicate again.
+An id that occurs twice in a statement is changed twice, in order. For a few rows with local primaries there is no await
+between the read and the write, so they cannot conflict. Sources: CrateDB's ``TransportShardUpsertAction`` (retry on
+version conflict), and PostgreSQL's EvalPlanQual for rechecking the predicate.
 """
 
 from __future__ import annotations
@@ -52,9 +53,9 @@ from cratepy.storage.stored_subcolumns import shred
 
 @dataclass(frozen=True, slots=True)
 class Recheck:
-    """The WHERE of a search, to be asked again of a newer version: a boolean item, and its column ids → oids.
+    """The WHERE condition of a search, for rechecking a newer version of a row.
 
-    ``leaves`` are the columns that are parts of objects, by their sources.
+    ``oids`` maps the condition's column ids to table oids, and ``leaves`` maps those of sub-columns to their sources.
     """
 
     condition: Item
@@ -64,34 +65,39 @@ class Recheck:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Candidates:
-    """Rows to change. ``seen`` are the (seq_no, primary_term) a search saw; ``shards`` their shards."""
+    """The rows to change, with their shards.
+
+    ``seen`` has the (seq_no, primary_term) of each row as the search saw it.
+    """
 
     definition: TableDefinition
     ids: Sequence[str]
     shards: Sequence[int]
     seen: Sequence[tuple[int, int]] | None = None
     recheck: Recheck | None = None
-    #: A row that is not the version seen is left alone.
+    #: If True, a row that no longer has the version seen is left unchanged.
     is_pinned: bool = False
-    #: What the search computed for the new values (results of subqueries), by the ids of its columns.
+    #: The subquery results that the search computed for the new values, keyed by column id.
     computed: Mapping[int, pa.Array] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
 class UpdateOutcome:
+    """The outcome of an update or delete for each candidate, identified by its position."""
+
     #: Positions of rows that were read to be changed.
     read: set[int] = field(default_factory=set)
     written: set[int] = field(default_factory=set)
     missing: set[int] = field(default_factory=set)
     errors: dict[int, CrateError] = field(default_factory=dict)
-    #: Of the new rows, in memory.
+    #: The in-memory size of the new rows.
     written_bytes: int = 0
     pieces: list[WrittenRows] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadRows:
-    """Rows read in one round: their positions, versions and columns at rest."""
+    """The rows read in one round of the loop: their positions, versions and columns in the storage representation."""
 
     #: The definition that the rows were read with. It has all of their columns.
     layout: TableLayout
@@ -102,6 +108,7 @@ class ReadRows:
     columns: dict[int, pa.Array]
 
     def kept(self, keep: list[int]) -> ReadRows:
+        """Return only the rows at the given indexes."""
         if len(keep) == len(self.positions):
             return self
         places = pa.array(keep, type=pa.int64())
@@ -115,7 +122,7 @@ class ReadRows:
 
 
 class Updater:
-    """Changes rows, whatever other writers do meanwhile."""
+    """Updates rows safely under concurrent writes, retrying on version conflicts."""
 
     def __init__(
         self,
@@ -148,9 +155,10 @@ class Updater:
         wants_rows: bool = False,
         stops_at_error: bool = False,
     ) -> UpdateOutcome:
-        """Change all rows. ``proposed`` and ``assigned`` are arrays as long as ``candidates.ids``.
+        """Apply the changes to all candidates, and return the outcome of each.
 
-        ``refused`` are errors of rows that are not to be changed. With ``stops_at_error`` no row behind the first that fails is.
+        The arrays in ``proposed`` and ``assigned`` have one entry per candidate. ``refused`` has the errors of rows
+        that must not be changed. With ``stops_at_error``, no row after the first failure is changed.
         """
         outcome = UpdateOutcome(errors=dict(refused or {}))
         async with self.settled(candidates, outcome):
@@ -216,9 +224,11 @@ class Updater:
 
     @asynccontextmanager
     async def settled(self, candidates: Candidates, outcome: UpdateOutcome) -> AsyncIterator[None]:
-        """For what reads rows and tells of some that it did not write: what that rests on is durable at the end.
+        """On leaving the block, wait until the rows that were read but not written are durable in the state that was
+        read.
 
-        They are told of as missing, unchanged or wrong; of a row that was written the disk has all that was before.
+        Such rows are reported as missing, unchanged or invalid, and that answer must survive a crash. A written row
+        needs no such wait, because its durability covers all earlier operations.
         """
         try:
             yield
@@ -228,6 +238,7 @@ class Updater:
         await self._settle(candidates, outcome)
 
     async def _settle(self, candidates: Candidates, outcome: UpdateOutcome) -> None:
+        """Wait until the state of the rows that were read but not written is durable."""
         unknown = {position for position, error in outcome.errors.items() if isinstance(error, OutcomeUnknown)}
         rest = sorted(outcome.read - outcome.written - unknown)
         if not rest:
@@ -237,12 +248,16 @@ class Updater:
             await self._reader.settle(candidates.definition, [ids[i] for i in rest], [shards[i] for i in rest])
         except CrateError as error:
             if outcome.written or unknown:
-                # Another error would mean that nothing was done.
+                # Any other error would imply that nothing was changed.
                 raise OutcomeUnknown(f"Some rows were or may have been changed: {error.message}") from error
             raise
 
     async def read_rows(self, candidates: Candidates, positions: list[int], outcome: UpdateOutcome) -> ReadRows:
-        """The newest versions, to be changed (see :meth:`settled`); rows that are gone are noted in the outcome."""
+        """Read the latest versions of the candidates at ``positions``, recording those that no longer exist in the
+        outcome.
+
+        The reads may not be durable yet, so call this inside `ensure_reads_durable`.
+        """
         ids, shards = candidates.ids, candidates.shards
         outcome.read.update(positions)
         layout, rows = await self._read_whole_rows(
@@ -273,7 +288,10 @@ class Updater:
     async def _read_whole_rows(
         self, definition: TableDefinition, ids: list[str], shards: list[int]
     ) -> tuple[TableLayout, list[Row | None]]:
-        """Read rows with all columns that they have. Each row is its three version numbers and the layout's columns."""
+        """Read complete rows using the latest table definition, and return its layout with them.
+
+        Each row consists of its seq_no, primary term and version, followed by the layout's columns.
+        """
         layout = self._newest_layout(definition)
         earlier_versions: list[Row | None] | None = None
         for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
@@ -300,12 +318,14 @@ class Updater:
     def _newest_layout(self, definition: TableDefinition) -> TableLayout:
         newest = definition_of(self._cluster, definition.uuid, definition.name)
         if newest.uuid != definition.uuid:
-            # After a resize the candidates' shards are still those of the former uuid.
+            # After a resize, the candidates' shards still belong to the old uuid.
             newest = msgspec.structs.replace(newest, uuid=definition.uuid)
         return self._layouts.of(newest)
 
     def still_wanted(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> ReadRows:
-        """Without the rows that changed since the search so that the statement does not mean them any more."""
+        """Filter out the rows that changed since the search and no longer match the statement's WHERE or expected
+        version.
+        """
         seen = candidates.seen
         if seen is None or not found.positions:
             return found
@@ -339,6 +359,7 @@ class Updater:
         context: StatementContext,
         outcome: UpdateOutcome,
     ) -> ReadRows:
+        """Return the rows for which the ON CONFLICT condition is true, recording evaluation errors in the outcome."""
         errors: dict[int, CrateError] = {}
         columns = found.columns | _taken(others, found.positions)
         (holds,) = evaluate(self._engine, (condition,), columns, len(found.positions), context, errors)
@@ -354,7 +375,9 @@ class Updater:
         *,
         wants_rows: bool,
     ) -> list[int]:
-        """Write the new rows; the positions that met another writer come back."""
+        """Write the new rows conditionally on the versions read, and return the positions that had a
+        version conflict.
+        """
         positions, definition = found.positions, found.layout.definition
         outcome.written_bytes += batch.nbytes
         ids = [candidates.ids[i] for i in positions]
@@ -405,7 +428,10 @@ def _take_rows(values: TargetValues, positions: list[int]) -> TargetValues:
 
 
 def _first_of_each(pending: list[int], ids: Sequence[str], *, keeps_order: bool) -> tuple[list[int], list[int]]:
-    """The first pending position of every id, and the rest; with ``keeps_order`` nothing of the rest stands before any of them."""
+    """Split the pending positions into the first occurrence of each id and the rest.
+
+    With ``keeps_order``, the first list ends at the first repeated id, so that all of it precedes the rest.
+    """
     if len(pending) <= 1:
         return pending, []
     seen: set[str] = set()
@@ -422,6 +448,7 @@ def _first_of_each(pending: list[int], ids: Sequence[str], *, keeps_order: bool)
 
 
 def _counted(rounds: int, bound: int) -> int:
+    """Return ``rounds`` plus one, or raise VersionConflict if that reaches ``bound``."""
     if rounds + 1 >= bound:
         raise VersionConflict(f"Rows changed by other writers in each of {bound} attempts")
     return rounds + 1

@@ -1,11 +1,12 @@
-"""Makes values those of a column's type: one value, or a whole column of them.
+"""Converts values to a column's type, either one value or a whole column at a time.
 
-Values are of the type already (the analyzer cast them) or raw: parameters, fields of a JSON or CSV file. :func:`convert_raw` says what a raw
-value is as one of a type. A column of them becomes an array of ``stored_type`` and, per bad row, an error; a bad row's value is NULL in the
-array. One column at a time is ten times faster than one value at a time, but errors belong to rows: the fast conversion is tried for the
-whole column, and only if it fails each value is converted alone.
+Values either have the type already (the analyzer cast them) or are raw: parameters, and fields of a JSON or CSV file.
+`convert_raw` defines the conversion of a raw value. A column of them becomes an array of ``stored_type``, with NULL and
+an error for each bad row. Converting a whole column is ten times faster than converting each value, but errors belong
+to rows, so the fast conversion is tried first and values are converted individually only if it fails.
 
-:func:`by_row` is the other form: what a column gives back for a value, without Arrow, which wants 20 µs and more for an array of one.
+`value_converter` is the single-row form. It computes the value that a column would store without using Arrow, which
+needs 20 µs or more for a one-element array.
 """
 
 from __future__ import annotations
@@ -46,13 +47,14 @@ from cratepy.model.types import (
     stored_common_type,
 )
 
-#: Makes a SQL value, not NULL, one of a column. Raises an error of Python's, Arrow's or CrateError if the whole column's form has to look at it.
+#: Converts a non-null SQL value to the value that a column stores. It raises a Python, Arrow or CrateError exception if
+#: the value needs the columnar path.
 ByRow: TypeAlias = Callable[[Any], Any]
 
 _NONE: Final[type] = type(None)
 _INTEGERS: Final[frozenset[type]] = frozenset[type]({int, _NONE})
 _TEXTS: Final[frozenset[type]] = frozenset[type]({str, _NONE})
-#: Python types of raw values that are values of the kind as they are. Kinds that are not here need a look at each value.
+#: For each type kind, the Python types of raw values that need no conversion. Other kinds need per-value conversion.
 _EXACT: Final[dict[str, frozenset[type]]] = {
     "boolean": frozenset[type]({bool, _NONE}),
     "byte": _INTEGERS,
@@ -66,9 +68,9 @@ _EXACT: Final[dict[str, frozenset[type]]] = {
     "timestamp without time zone": _INTEGERS,
     "date": _INTEGERS,
 }
-#: Kinds of which arrays are kept in rows as they are.
+#: The element kinds of arrays that the single-row path supports.
 _ELEMENTS: Final = frozenset(_EXACT) - {"date", "character"} | {"ip", "uuid"}
-#: Kinds whose values are not all of one JSON type: NaN and long decimals are strings among numbers.
+#: Kinds whose values have more than one JSON type: NaN and long decimals are strings among numbers.
 _MIXED_ELEMENTS: Final = JSON_TEXT_KINDS | {"real", "double precision", "numeric"}
 _SINGLE: Final = struct.Struct("<f")
 _NO_TYPES: Final[frozenset[type]] = frozenset()
@@ -79,11 +81,11 @@ _ARROW_ERRORS: Final = (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplement
 
 
 def values_of(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
-    """SQL values of expressions without columns; parameters are converted to the types they stand for."""
+    """Evaluate constant expressions to SQL values, converting parameters to their declared types."""
     try:
         values = constant_values(expressions, context)
     except ValueConversionError as error:
-        # They are constants, whatever types a client's parameters come in.
+        # Report the error of a constant, whatever types the client's parameters have.
         raise ConversionError(error.message) from error
     for place, expression in enumerate(expressions):
         if isinstance(expression, Parameter) and type(values[place]) not in exact_types(expression.type.kind):
@@ -92,20 +94,20 @@ def values_of(expressions: Sequence[Expression], context: StatementContext) -> l
 
 
 def exact_types(kind: str) -> Set[type]:
-    """The Python types of which raw values surely are values of the kind as they are."""
+    """Return the Python types whose values are valid for a type kind without conversion."""
     return _EXACT.get(kind, _NO_TYPES) if kind != "real" else _NO_TYPES
 
 
 def all_exact(values: Sequence[Any], kind: str) -> bool:
-    """Whether all of these raw values surely are values of the kind as they are."""
+    """Return True if all the raw values have Python types that are valid for the type kind without conversion."""
     exact = _EXACT.get(kind)
     return exact is not None and kind != "real" and set(map(type, values)) <= exact
 
 
 def convert_raw(value: Any, data_type: DataType) -> Any:
-    """A raw value (of a parameter, a file, an object's part) as a SQL value of the type. Raises ConversionError.
+    """Convert a raw value (from a parameter, a file or an object) to a SQL value of the type. Raises ConversionError.
 
-    Lengths of text types are not looked at: see :mod:`~cratepy.execution.writes.lengths`.
+    The lengths of string types are not checked here; see :mod:`~cratepy.execution.writes.lengths`.
     """
     if value is None:
         return None
@@ -121,7 +123,7 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
     if data_type.element is not None and isinstance(value, list) and innermost(data_type).kind == "bit":
         value = _without_bit_quotes(value)
     if data_type.kind == "bit" and isinstance(value, str) and set(value) <= {"0", "1"}:
-        # A cast would cut or pad it; a value that is stored must have the length.
+        # A cast would truncate or pad it, but a stored value must have the exact length.
         return value
     if data_type.kind in JSON_TEXT_KINDS and not isinstance(value, str):
         value = document_text(value)
@@ -146,14 +148,14 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
 
 
 def _without_bit_quotes(value: Any) -> Any:
-    """Return the digits of the elements of an array of bits, which JSON exports write as ``B'0101'``."""
+    """Strip the ``B'0101'`` quoting that JSON exports use from the elements of an array of bits."""
     if isinstance(value, list):
         return list(map(_without_bit_quotes, value))
     return value[2:-1] if isinstance(value, str) and value.startswith("B'") and value.endswith("'") else value
 
 
 def raw_type(value: Any) -> DataType:
-    """The type that a JSON-like value shows by itself."""
+    """Infer the SQL type of a JSON-like Python value. Raises ConversionError if it has none."""
     match value:
         case bool():
             return BOOLEAN
@@ -178,7 +180,10 @@ def raw_type(value: Any) -> DataType:
 
 
 def by_row(data_type: DataType) -> ByRow | None:
-    """What makes a SQL value the one that a column of the type gives back; None if only whole columns are made of such values."""
+    """Return a function that converts one SQL value to the value that a column of this type would store.
+
+    Return None if the type is supported only on the columnar path.
+    """
     kind, element = data_type.kind, data_type.element
     if kind == "date":
         return _date
@@ -197,6 +202,7 @@ def by_row(data_type: DataType) -> ByRow | None:
 
 
 def _whole(low: int, high: int, value: Any) -> int:
+    """Return the value if it is an int from ``low`` to ``high``, and raise ValueError otherwise."""
     if type(value) is not int or not low <= value <= high:
         raise ValueError
     return value
@@ -236,6 +242,10 @@ def _array(each: ByRow, value: Any) -> list[Any]:
 
 
 def _numbers(each: ByRow, length: int | None, value: Any) -> list[float]:
+    """Convert a list of exactly ``length`` numbers (any length if None) with ``each``.
+
+    Raises ValueError for anything else.
+    """
     if type(value) is not list or (length is not None and len(value) != length):
         raise ValueError
     return [each(item) for item in value]
@@ -253,7 +263,10 @@ _BY_ROW: Final[dict[str, ByRow]] = {
 
 
 def column_of_values(values: list[Any], data_type: DataType) -> pa.Array:
-    """Values that are of the type already. Raises ConversionError if one does not fit after all."""
+    """Build a stored array from values that already have the type.
+
+    Raises ConversionError if one does not fit after all.
+    """
     try:
         return to_arrow(values, data_type, at_rest=True)
     except _ARROW_ERRORS as error:
@@ -261,7 +274,10 @@ def column_of_values(values: list[Any], data_type: DataType) -> pa.Array:
 
 
 def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: dict[int, CrateError]) -> pa.Array:
-    """Raw values; rows that cannot be converted are added to ``errors`` and are NULL."""
+    """Convert raw values to a stored array of the type.
+
+    Rows that cannot be converted are NULL and are added to ``errors``.
+    """
     if isinstance(values, np.ndarray):
         numbers = _of_numbers(values, data_type)
         if numbers is not None:
@@ -289,7 +305,7 @@ def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: d
 
 
 def _of_numbers(values: np.ndarray, data_type: DataType) -> pa.Array | None:
-    """An array of numbers that are values of the type as they are; None if each is to be looked at."""
+    """Convert a NumPy array to a stored array in one step. Return None if its values must be converted individually."""
     of, kind = values.dtype.kind, data_type.kind
     if of == "i" and data_type.is_timestamp:
         return pa.array(values.astype(np.int64, copy=False)).view(stored_type(data_type))
@@ -306,7 +322,10 @@ def _of_numbers(values: np.ndarray, data_type: DataType) -> pa.Array | None:
 
 
 def _as_they_are(values: list[Any], data_type: DataType) -> pa.Array | None:
-    """The array if all values need no conversion (or one that Arrow does as CrateDB does), else None."""
+    """Build a stored array directly if the values need no conversion, or one that Arrow does as CrateDB does.
+
+    Otherwise return None.
+    """
     kind = data_type.kind
     types = set(map(type, values))
     if types == {_NONE}:
@@ -334,7 +353,10 @@ def _as_they_are(values: list[Any], data_type: DataType) -> pa.Array | None:
 
 
 def text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
-    """A column of texts cast by Arrow where its rules are CrateDB's; None if they are not, or a value does not fit."""
+    """Cast a string array to a type with Arrow.
+
+    Return None if Arrow's rules differ from CrateDB's or a value does not fit.
+    """
     kind = data_type.kind
     try:
         if kind == "text":
@@ -342,7 +364,7 @@ def text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
         if data_type.is_timestamp:
             return _timestamps(array, data_type)
         if data_type.is_integer or kind in ("real", "double precision"):
-            # Arrow refuses blanks, signs and words that it does not know; then each value is looked at.
+            # Arrow rejects spaces, signs and unknown words. The values are then converted individually.
             return _cast(array, stored_type(data_type))
     except _ARROW_ERRORS:
         return None
@@ -350,33 +372,40 @@ def text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
 
 
 def _cast(array: pa.Array, arrow_type: pa.DataType) -> pa.Array:
-    """Arrow's cast. Where values do not fit it takes fifty times as long to say so, so the first few are tried alone."""
+    """Cast an array with Arrow, trying its first few values alone first, because a failing cast is
+    fifty times slower.
+    """
     array.slice(0, _TRIED_FIRST).cast(arrow_type)
     return array.cast(arrow_type)
 
 
 _TRIED_FIRST: Final = 16
-#: What Arrow takes for a time and a cast does not: hours without minutes, offsets beyond 18 hours.
+#: Strings that Arrow accepts as timestamps but a SQL cast does not: hours without minutes, and offsets beyond 18 hours.
 _NO_TIMESTAMP: Final = r"[T ](?:\d{1,2}(?:[Zz+-].*)?|.*[+-](?:18:?(?:0[1-9]|[1-5]\d)|19|2\d)(?::?\d\d)?)$"
 
 
 def _timestamps(array: pa.Array, data_type: DataType) -> pa.Array:
+    """Parse strings as timestamps with Arrow. Raises ArrowInvalid if they must be converted individually."""
     if pc.any(pc.match_substring_regex(array, _NO_TIMESTAMP)).as_py():
-        raise pa.ArrowInvalid("a text that is to be looked at")
+        raise pa.ArrowInvalid("a timestamp string needs individual conversion")
     try:
         return _cast(array, pa.timestamp("ms"))
     except pa.ArrowInvalid:
         some = array.drop_null()
         if len(some) and some[0].as_py().lstrip("-").isdigit():
-            # Milliseconds; Arrow takes no number for a time.
+            # Milliseconds, which Arrow does not parse as timestamps.
             return _cast(array, pa.int64()).view(pa.timestamp("ms"))
         if data_type.kind != "timestamp with time zone":
-            # Without time zone an offset is dropped, not applied; each value is looked at.
+            # Without a time zone an offset is dropped rather than applied, so convert individually.
             raise
         return _cast(array, pa.timestamp("ms", tz="UTC")).cast(pa.timestamp("ms"))
 
 
 def _one_by_one(values: list[Any], data_type: DataType, errors: dict[int, CrateError]) -> pa.Array:
+    """Build a stored array after testing each value alone.
+
+    Values that Arrow rejects become NULL and are added to ``errors``.
+    """
     kept = list(values)
     for row, value in enumerate(values):
         try:
@@ -390,6 +419,6 @@ def _one_by_one(values: list[Any], data_type: DataType, errors: dict[int, CrateE
 
 
 def at_rest(array: pa.Array, data_type: DataType) -> pa.Array:
-    """A column in flight as a column at rest."""
+    """Cast an array from the execution representation of a type to its storage representation."""
     wanted = stored_type(data_type)
     return array if array.type == wanted else array.cast(wanted)

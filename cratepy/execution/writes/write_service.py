@@ -1,15 +1,14 @@
-"""The write service of a node: INSERT, UPDATE, DELETE, COPY FROM, REFRESH, OPTIMIZE, and its primaries' side of writes.
+"""Executes INSERT, UPDATE, DELETE, COPY FROM, REFRESH and OPTIMIZE, and serves other nodes' writes to local primaries.
 
-In: write plans from ``execution.service`` with their statement's context, and other nodes' ``shard/*`` requests. Out: a Result
-or one BulkItem per parameter row; everything told as written is durable. This module wires the parts together; the
-flow of a write::
+A statement returns a Result, or one BulkItem per parameter row, and every row reported as written is durable. This
+module wires the components together. A write passes through these layers:
+- `InsertExecutor`, `UpdateDeleteExecutor` and `CopyFromExecutor` interpret the statement and decide what to do with
+  failed rows.
+- `BlockWriter` and `Updater` complete the rows with the write program, and run the optimistic update loop.
+- `WriteRouter` and `RetryingWrite` send rows to the primaries of their shards, and retry on stale routing.
+- `PrimaryWriter` and `RemoteWrites` write to the shard with group commit, applying each remote request at most once.
 
-    inserts, changes, copy_from    what the statement means, what to do with rows that fail
-      block_writer, updater        rows completed by the write program (program, steps), the optimistic loop
-        router, attempts           rows to shards to primaries; stale routing, repeats
-          primary, remote          the shard's write, group commit; those of other nodes, each once
-
-COPY FROM reads files on the handler only.
+Here COPY FROM reads only this node's files. ``distributed_copy.py`` distributes it over other nodes.
 """
 
 from __future__ import annotations
@@ -84,12 +83,12 @@ from cratepy.storage.store import ShardStore
 if TYPE_CHECKING:
     from cratepy.execution.files.copy_from import Copier
 
-#: Asks a node to do something with shards; gives back those it does not have.
+#: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
 
 
 class WriteService:
-    """All writes of one node."""
+    """The entry point for all writes of one node."""
 
     def __init__(
         self,
@@ -110,7 +109,8 @@ class WriteService:
         self._transport = cluster.transport if transport is None else transport
         self._show_everywhere = show_everywhere
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
-        #: OPTIMIZE rewrites whole shards: one after the other, and not in the way of refreshes.
+        #: OPTIMIZE rewrites whole shards, so it runs on one at a time, with its own limiter so as not to delay
+        #: refreshes.
         self._optimizing = trio.CapacityLimiter(1)
         layouts = Layouts()
         self._durability = Durability(store)
@@ -168,7 +168,10 @@ class WriteService:
         self._copier: Copier | None = None
 
     def register(self) -> None:
-        """Answer other nodes' writes; ``KeyReads.register`` answers their reads."""
+        """Register the handlers for other nodes' write, refresh and optimize requests.
+
+        ``KeyReads.register`` does so for reads.
+        """
         self._transport.register(WRITE, ShardWrite, lambda _, request: self._remote.write(request))
         self._transport.register(REFRESH, ShardsOf, self._on_refresh)
         self._transport.register(OPTIMIZE, OptimizeShards, self._on_optimize)
@@ -177,13 +180,14 @@ class WriteService:
     # --- statements --------------------------------------------------------------------------------------------------
 
     async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
-        """See :mod:`cratepy.execution.writes.inserts`."""
+        """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
         return await self._inserter.insert(plan, context)
 
     def begin(self, plan: InsertPlan | UpdatePlan | DeletePlan, context: StatementContext) -> BegunWrite | None:
-        """One row on its way, without waiting for anything; None: nothing was done.
+        """Start a single-row INSERT, UPDATE or DELETE without waiting. Return None if nothing was done and it needs a
+        task.
 
-        Raises StaleRouting, then nothing was done, and CrateError.
+        Raises CrateError, or StaleRouting if nothing was written.
         """
         match plan:
             case InsertPlan():
@@ -196,23 +200,23 @@ class WriteService:
                 assert_never(plan)
 
     async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
-        """See :mod:`cratepy.execution.writes.changes`."""
+        """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""
         return await self._changer.update(plan, context)
 
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
-        """See :mod:`cratepy.execution.writes.changes`."""
+        """Execute a DELETE, and return the number of deleted rows or the rows of RETURNING."""
         return await self._changer.delete(plan, context)
 
     async def copy_from(self, plan: CopyFromPlan, context: StatementContext) -> Result:
-        """See :mod:`cratepy.execution.files.copy_from`."""
+        """Execute COPY FROM for this node's share of the files, and return the row count or the summary."""
         if self._copier is None:
-            from cratepy.execution.files.copy_from import Copier  # readers of files, which most nodes never need
+            from cratepy.execution.files.copy_from import Copier  # most nodes never need the file readers
 
             self._copier = Copier(cluster=self._cluster, blocks=self._blocks, outside=self._outside)
         return await self._copier.copy_from(plan, context)
 
     def copy_progress(self, job_id: str) -> CopyProgress | None:
-        """How far a running COPY FROM is; None if the job is none."""
+        """Return the progress of a running COPY FROM, or None if the job is not one."""
         return None if self._copier is None else self._copier.progress(job_id)
 
     # --- bulk --------------------------------------------------------------------------------------------------------
@@ -225,7 +229,10 @@ class WriteService:
         *,
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
-        """A write once per row of parameters; one item per row, in order. ``stops_at_error``: see ``writes.in_order``."""
+        """Execute a write once for each row of parameters, and return one item per row, in order.
+
+        With ``stops_at_error``, the rows after the first failure are not written.
+        """
         if not parameter_rows:
             return []
         match plan:
@@ -246,7 +253,10 @@ class WriteService:
     # --- all shards of tables ----------------------------------------------------------------------------------------
 
     async def refresh(self, plan: RefreshPlan) -> Result:
-        """Make everything written so far visible to searches; counts tables."""
+        """Refresh all shards of the plan's tables, making earlier writes visible to queries.
+
+        The row count is the number of tables.
+        """
 
         async def ask(node_id: str, shards: list[tuple[str, int]]) -> list[tuple[str, int]]:
             request = ShardsOf(shards=shards)
@@ -257,10 +267,13 @@ class WriteService:
         return await self._on_all_shards(plan.tables, ask)
 
     async def optimize(self, plan: OptimizePlan, context: StatementContext) -> Result:
-        """Merge the segments of every shard, and flush; counts tables. Returns when it is done."""
+        """Merge the segments of all copies of the tables' shards, flush, and wait for that.
+
+        The row count is the number of tables.
+        """
         options = plan.options
         max_num_segments = options.get("max_num_segments")
-        # Else a replica may not know yet that its last rows are confirmed, and leaves them out.
+        # Otherwise a replica's global checkpoint may lag, and it would leave out its latest rows.
         await self.refresh(RefreshPlan(tables=plan.tables))
 
         async def ask(node_id: str, shards: list[tuple[str, int]]) -> list[tuple[str, int]]:
@@ -277,9 +290,11 @@ class WriteService:
         return await self._on_all_shards(plan.tables, ask, with_replicas=True)
 
     async def _on_all_shards(self, tables: Sequence[str], ask: _Ask, *, with_replicas: bool = False) -> Result:
-        """Ask the nodes of the tables' primaries for something; those that have moved meanwhile are asked for again.
+        """Call ``ask`` for every node that has primaries of the tables, retrying shards that have moved in the
+        meantime.
 
-        ``with_replicas``: the others are asked, too, but nobody misses one that is not there any more.
+        With ``with_replicas``, nodes with replicas are asked too, but a missing replica is not retried. Raises
+        ShardUnavailable if a primary cannot be reached.
         """
         wanted = {entry for uuid in tables for entry in tables_with_shards(self._cluster.state, uuid)}
         pending: set[tuple[str, int]] | None = None
@@ -324,7 +339,9 @@ class WriteService:
     async def _ask(
         self, node_id: str, action: str, request: ShardsOf | OptimizeShards, *, timeout_s: float
     ) -> list[tuple[str, int]]:
-        """The shards that the node does not have; all of them if it does not answer."""
+        """Send a request about shards to a node, and return the shards that it does not have, or all of them if it does
+        not reply.
+        """
         try:
             reply: Counted = await self._transport.request(
                 node_id, action, request, reply_type=Counted, timeout_s=timeout_s
@@ -342,13 +359,15 @@ class WriteService:
         *,
         may_be_abandoned: bool = False,
     ) -> list[tuple[str, int]]:
-        """The work on shards of this node, on worker threads; gives back those that are not here."""
+        """Run ``work`` concurrently on worker threads for each of the shards on this node, and return the shards that
+        are not here.
+        """
         missing = []
 
         async def run(copy: Shard) -> None:
             try:
                 await trio.to_thread.run_sync(work, copy, limiter=threads, abandon_on_cancel=may_be_abandoned)
-            except (PrimaryResigned, StaleRouting):  # The shard has moved in the middle of it.
+            except (PrimaryResigned, StaleRouting):  # The shard moved during the work.
                 missing.append((copy.table_uuid, copy.shard))
 
         async with trio.open_nursery() as nursery:
@@ -363,7 +382,11 @@ class WriteService:
     # --- other nodes -------------------------------------------------------------------------------------------------
 
     async def _on_refresh(self, _source: str, request: ShardsOf) -> Counted:
-        """The replicas are shown the same, so that it does not matter who is searched next."""
+        """Refresh the requested primaries and make their replicas show the same rows, so that any copy can serve the
+        next query.
+
+        The reply lists the shards for which this was not possible.
+        """
         missing = await self._work(request.shards, self._store.shard, Shard.refresh, self._threads)
         for uuid, number in set(request.shards).difference(missing):
             copy = self._store.shard(uuid, number)
@@ -379,6 +402,6 @@ class WriteService:
                 flush=request.flush,
             )
 
-        # A killed OPTIMIZE lets go at once; the shard it is at is finished in the background.
+        # A killed OPTIMIZE returns immediately, and the current shard finishes in the background.
         missing = await self._work(request.shards, self._store.copy, optimize, self._optimizing, may_be_abandoned=True)
         return Counted(missing=missing)

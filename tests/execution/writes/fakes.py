@@ -1,7 +1,8 @@
-"""A small cluster in one process: real shards and real write services, a fake cluster service, transport and engine.
+"""Runs a small cluster in one process, with real shards and write services and a fake cluster service, transport and
+engine.
 
-The fake engine computes the few operators the tests use, row by row; the real one has its own tests. The fake transport
-hands requests from node to node and can lose requests or replies.
+The fake engine evaluates the few operators that the tests use, row by row; the real engine has its own tests. The fake
+transport passes requests between nodes and can lose requests or replies.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ NAME = RelationName("doc", "t")
 
 
 class FakeEngine:
-    """Engine.evaluate for a handful of operators; counts its calls."""
+    """Implements Engine.evaluate for a few operators, and counts its calls."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -146,9 +147,11 @@ Handler = Callable[[str, Any], Awaitable[Any]]
 
 
 class FakeTransport:
-    """Requests to other nodes of the network, encoded and decoded as on the wire. ``faults`` are used up in order:
+    """Delivers requests to other nodes, encoded and decoded as on the wire.
 
-    ``lost`` (the request never arrives), ``no_reply`` (it is executed, the connection breaks), ``late`` (executed, times out).
+    ``faults`` are consumed in order: ``lost`` (the request never arrives), ``no_reply`` (it is executed, then the
+    connection breaks), ``late`` (it is executed, then times out) and ``dies`` (like ``no_reply``, but also calls
+    ``on_death``).
     """
 
     def __init__(self, node_id: str, network: dict[str, FakeTransport]) -> None:
@@ -156,7 +159,7 @@ class FakeTransport:
         self.network = network
         self.handlers: dict[str, tuple[type, Handler]] = {}
         self.faults: list[str] = []
-        #: Called when the node that was asked dies with its answer.
+        #: Called when the receiving node dies before its reply is sent.
         self.on_death: Callable[[], None] = lambda: None
         self.requests: list[tuple[str, str, Any]] = []
         network[node_id] = self
@@ -168,7 +171,7 @@ class FakeTransport:
         return MESSAGES
 
     def begin(self, node_id: str, action: str, request: Any, *, reply_type: Any) -> PendingReply:
-        """A task of the test's nursery asks."""
+        """Send a request from a background task, and return its pending reply."""
         reply = PendingReply()
 
         async def ask() -> None:
@@ -205,7 +208,7 @@ class FakeTransport:
 
 
 class FakeCluster:
-    """One node's view; all nodes share one state box, so a change is seen by all at once."""
+    """One node's cluster service. All nodes share one state object, so they all see a change immediately."""
 
     def __init__(self, node_id: str, transport: FakeTransport, shared: SharedState) -> None:
         self.node_id = node_id
@@ -298,7 +301,7 @@ class Node:
 
 
 class Queries:
-    """What run_query answers: batches to be handed out, whatever the plan says."""
+    """A fake ``run_query`` that returns preset batches, whatever the plan is."""
 
     def __init__(self) -> None:
         self.batches: list[pa.RecordBatch] = []
@@ -309,7 +312,7 @@ class Queries:
 
 
 class Cluster:
-    """Nodes n1 … with the table's shards spread over those named in ``owners``."""
+    """The nodes n1, n2, … with the table's shards spread over those named in ``owners``."""
 
     def __init__(self, nodes: list[Node], shared: SharedState, definition: TableDefinition) -> None:
         self.nodes = nodes
@@ -322,7 +325,7 @@ class Cluster:
         return self.shared.state.tables[self.uuid].definition
 
     def rows(self, sources: Sequence[str] = ("c1", "c2", "c3")) -> list[tuple[Any, ...]]:
-        """All rows of the table after a refresh, sorted by their text."""
+        """Refresh the table and return all its rows, sorted by ``repr``."""
         found: list[tuple[Any, ...]] = []
         for node in self.nodes:
             for shard in node.store.shards():
@@ -373,7 +376,7 @@ async def open_cluster(
 def values_plan(
     rows: Sequence[Sequence[Any]], definition: TableDefinition, targets: Sequence[str] | None = None, **more: Any
 ) -> Any:
-    """INSERT … VALUES of literals of the targets' types."""
+    """Return the plan of an INSERT … VALUES with literals of the targets' types."""
     from cratepy.model.plan import InsertPlan
 
     names = tuple(targets or (c.name for c in definition.columns[: len(rows[0])]))
@@ -392,7 +395,7 @@ def values_plan(
 
 
 def parameters_plan(definition: TableDefinition, targets: Sequence[str], **more: Any) -> Any:
-    """INSERT … VALUES ($1, $2, …)."""
+    """Return the plan of an INSERT … VALUES ($1, $2, …)."""
     from cratepy.model.plan import InsertPlan
 
     row = []
@@ -406,7 +409,7 @@ def parameters_plan(definition: TableDefinition, targets: Sequence[str], **more:
 
 
 async def drain(result: Result) -> list[tuple[Any, ...]]:
-    """All rows of a result as SQL values."""
+    """Return all rows of a result as SQL values."""
     if result.rows is not None:
         return result.rows
     assert result.columns is not None
@@ -418,7 +421,7 @@ async def drain(result: Result) -> list[tuple[Any, ...]]:
 
 
 async def error_of(awaitable: Awaitable[Any]) -> CrateError:
-    """The client error something ends with."""
+    """Await something that must fail, and return its CrateError."""
     try:
         await awaitable
     except CrateError as error:
@@ -427,5 +430,5 @@ async def error_of(awaitable: Awaitable[Any]) -> CrateError:
 
 
 async def _is_alone(copy: Shard) -> bool:
-    """There are no replicas to be shown anything."""
+    """Stand in for refreshing the replicas, of which there are none. Return True if the copy is the primary."""
     return copy.is_leading

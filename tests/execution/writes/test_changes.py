@@ -1,4 +1,4 @@
-"""UPDATE and DELETE: the newest version is changed, under the version that was read."""
+"""Tests that UPDATE and DELETE change the latest version of a row, conditionally on the version that was read."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ IDENTITY_SOURCES = ("_id", "_seq_no", "_primary_term")
 def by_key(
     *keys: Any, columns: tuple[OutputColumn, ...] = IDENTITY, sources: tuple[str, ...] = IDENTITY_SOURCES, **more: Any
 ) -> QueryPlan:
-    """What the planner makes of WHERE id IN (keys)."""
+    """Return the plan of WHERE id IN (keys)."""
     read = KeyRead(
         table_uuid="table-1",
         table=NAME,
@@ -59,7 +59,7 @@ def by_key(
 
 
 def by_search(threshold: int) -> QueryPlan:
-    """WHERE n > threshold."""
+    """Return the plan of WHERE n > threshold."""
     scan = Scan(
         table_uuid="table-1",
         table=NAME,
@@ -86,7 +86,7 @@ async def fill(cluster: Cluster, count: int = 4) -> None:
 
 
 def found(cluster: Cluster, *keys: str) -> None:
-    """What the search finds: these rows as they are now."""
+    """Make the fake search return the current versions of these rows."""
     rows = []
     for key in keys:
         for shard in cluster.first.store.shards():
@@ -147,8 +147,8 @@ def test_constraints_hold_for_updates(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_search_that_is_old_changes_the_newest_version(tmp_path: Path) -> None:
-    """The row changed after the search saw it, and still satisfies the WHERE: nothing of the change is lost."""
+def test_an_update_after_a_stale_search_changes_the_latest_version(tmp_path: Path) -> None:
+    """The row changed after the search saw it and still satisfies the WHERE, so neither change is lost."""
 
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
@@ -178,7 +178,7 @@ def test_a_row_that_no_longer_satisfies_the_search_is_left_alone(tmp_path: Path)
     trio.run(main)
 
 
-def test_an_expected_version_that_has_passed_is_no_row(tmp_path: Path) -> None:
+def test_an_outdated_expected_version_matches_no_row(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
             await fill(cluster)
@@ -213,7 +213,7 @@ def test_deleted_rows_are_returned_as_they_were(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_parts_of_objects_are_set(tmp_path: Path) -> None:
+def test_subcolumns_of_objects_can_be_assigned(tmp_path: Path) -> None:
     nested = object_of(
         (Field("a", INTEGER), Field("f", array_of(BIGINT)), Field("g", object_of((Field("h", BIGINT),))))
     )
@@ -248,7 +248,7 @@ def test_parts_of_objects_are_set(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_bulk_by_key_tells_the_rows_that_were_not_there(tmp_path: Path) -> None:
+def test_a_bulk_write_by_key_reports_missing_rows(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
             await fill(cluster)
@@ -271,7 +271,7 @@ def test_bulk_by_key_tells_the_rows_that_were_not_there(tmp_path: Path) -> None:
 
 
 def test_rows_clustered_by_a_column_without_key_are_found(tmp_path: Path) -> None:
-    """The id does not tell the shard; all shards are asked."""
+    """The id does not determine the shard, so all shards are asked."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, table(key=(), clustered_by="a", shards=4)) as cluster:
@@ -288,7 +288,7 @@ def test_rows_clustered_by_a_column_without_key_are_found(tmp_path: Path) -> Non
     trio.run(main)
 
 
-def test_an_update_of_huge_rows_has_few_of_them_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_update_of_huge_rows_holds_few_of_them_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "UPDATE_FIRST_ROWS", 4)
     monkeypatch.setattr(limits, "UPDATE_BYTES", 64 * limits.KIB)
     definition = table(shards=1)

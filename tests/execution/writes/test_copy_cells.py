@@ -1,4 +1,6 @@
-"""Texts of files as values of columns: what can mean one thing is read, what can mean two names the option that decides."""
+"""Tests the conversion of strings in files: unambiguous values are read, and ambiguous ones name the option that
+decides.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,7 @@ def block(values: list[Any], data_type: DataType, **options: Any) -> ParsedBlock
 
 
 def read(texts: list[Any], data_type: DataType, **options: Any) -> tuple[list[Any], dict[int, CrateError]]:
-    """A column of these texts as SQL values, and the errors of its rows."""
+    """Convert a column of strings, and return its SQL values and the errors of its rows."""
     parsed = block(texts, data_type, **options)
     values = parsed.columns[0]
     if not isinstance(values, list):
@@ -55,7 +57,7 @@ def ms(iso: str) -> int:
         ("2012/01/31 10:00 +0200", "2012-01-31T08:00:00"),
     ],
 )
-def test_days_that_can_be_one_day_only_are_read(text: str, expected: str) -> None:
+def test_unambiguous_dates_are_read(text: str, expected: str) -> None:
     assert read([text, None], TIMESTAMPTZ) == ([ms(expected), None], {})
     assert read([text], DATE)[0] == [ms(expected) // 86_400_000 * 86_400_000]
 
@@ -70,13 +72,13 @@ def test_days_that_can_be_one_day_only_are_read(text: str, expected: str) -> Non
         ("", "it is empty; say empty_string_as_null = true"),
     ],
 )
-def test_other_days_name_the_option_that_reads_them(text: str, hint: str) -> None:
+def test_ambiguous_dates_name_the_option_that_reads_them(text: str, hint: str) -> None:
     values, errors = read([text], TIMESTAMPTZ)
     assert values == [None]
     assert errors[0].message == f"Cannot cast value `{text}` to type `timestamp with time zone`: {hint}"
 
 
-def test_the_order_of_days_is_obeyed() -> None:
+def test_the_date_order_option_is_obeyed() -> None:
     texts = ["01/02/2024", "3.4.69 1:00 pm", "3.4.70", "01022024", "2024-02-01"]
     dmy = ["2024-02-01", "2069-04-03T13:00:00", "1970-04-03", "2024-02-01", "2024-02-01"]
     mdy = ["2024-01-02", "2069-03-04T13:00:00", "1970-03-04", "2024-01-02", "2024-02-01"]
@@ -85,10 +87,10 @@ def test_the_order_of_days_is_obeyed() -> None:
     assert read(["24/02/01"], TIMESTAMPTZ, date_order="ymd") == ([ms("2024-02-01")], {})
 
 
-def test_digits_are_days_if_all_may_be_and_milliseconds_else() -> None:
+def test_digit_strings_are_dates_if_all_can_be_and_otherwise_milliseconds() -> None:
     assert read(["20240131", "20240201"], TIMESTAMPTZ)[0] == [ms("2024-01-31"), ms("2024-02-01")]
     assert read(["20240131", "1706659200000"], TIMESTAMPTZ)[0] == [20240131, 1706659200000]
-    # What stands for no day must not make milliseconds of the days beside it.
+    # A placeholder date must not cause the other dates to be read as milliseconds.
     values, errors = read(["20240131", "99999999", "00000000"], TIMESTAMPTZ)
     assert values == [ms("2024-01-31"), None, None]
     assert list(errors) == [1, 2]
@@ -101,12 +103,12 @@ def test_digits_are_days_if_all_may_be_and_milliseconds_else() -> None:
         ("1,234,567", 1234567), ("\u22125", -5), ("+5", 5), ("007", 7), ("(1,234,567)", -1234567), ("3-", -3), ("\uff11\uff12", 12),
     ],
 )  # fmt: skip
-def test_whole_numbers_are_read_in_all_their_spellings(text: str, value: int) -> None:
+def test_integers_are_read_in_all_their_notations(text: str, value: int) -> None:
     for data_type in (INTEGER, BIGINT, DOUBLE):
         assert read([text], data_type) == ([value], {})
 
 
-def test_a_comma_alone_is_a_choice() -> None:
+def test_a_lone_comma_needs_the_decimal_separator_option() -> None:
     values, errors = read(["3,50", "1,234", "1.200", "1,234.5", "7"], DOUBLE)
     assert values == [None, None, None, 1234.5, 7]
     assert [errors[row].message.partition(": ")[2] for row in (0, 1, 2)] == [
@@ -121,15 +123,15 @@ def test_a_comma_alone_is_a_choice() -> None:
     assert 0 in read(["1.5"], INTEGER)[1]
 
 
-def test_booleans_have_the_words_of_postgresql() -> None:
+def test_booleans_accept_the_spellings_of_postgresql() -> None:
     values, errors = read(["yes", "N", "TRUE", "0", "maybe", None], BOOLEAN)
     assert values == [True, False, True, False, None, None]
     assert list(errors) == [4]
 
 
 @pytest.mark.parametrize("values", [["45322", None], [45322, 45323], ["1706695200"], [2024]])
-def test_days_seconds_and_years_in_numbers_are_doubted(values: list[Any]) -> None:
-    """They are milliseconds in every cast, but hardly any file has times of January 1970 only."""
+def test_numbers_that_look_like_days_seconds_or_years_cause_a_warning(values: list[Any]) -> None:
+    """Casts read numbers as milliseconds, but few files have only timestamps in January 1970."""
     parsed = block(values, TIMESTAMPTZ)
     assert parsed.doubts == {
         "v": f"the times of column v are numbers like {values[0]}, read as milliseconds since 1970: all in January 1970"
@@ -139,6 +141,6 @@ def test_days_seconds_and_years_in_numbers_are_doubted(values: list[Any]) -> Non
     assert block(values, BIGINT).doubts == {}
 
 
-def test_vectors_are_lists_of_json() -> None:
+def test_vectors_are_read_from_json_arrays() -> None:
     vector = DataType("float_vector", length=2)
     assert read(["[1.5, 2]", None, "x"], vector)[0] == [[1.5, 2.0], None, "x"]

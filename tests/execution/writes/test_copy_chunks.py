@@ -1,7 +1,7 @@
-"""Where a file is cut into chunks changes nothing: rows, errors and lines are the same for chunks of any size.
+"""Tests that rows, errors and line numbers do not depend on the size of the chunks into which a file is cut.
 
-The files are ordinary ones with a few bytes inserted, removed or repeated, because quotes, line ends and cut characters are
-what goes wrong at the edge of a chunk.
+The files are ordinary ones with a few bytes inserted, removed or repeated, because quotes, line endings and split
+characters are what goes wrong at a chunk boundary.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ CHANGES: Final = st.lists(
 
 
 def changed(data: bytes, changes: list[tuple[int, bytes | int]]) -> bytes:
-    """The bytes with some inserted or so many removed at places."""
+    """Apply the changes, each of which inserts bytes or removes a number of them at an offset."""
     for place, change in changes:
         place %= len(data) + 1
         inserted, removed = (b"", change) if isinstance(change, int) else (change, 0)
@@ -59,7 +59,7 @@ def changed(data: bytes, changes: list[tuple[int, bytes | int]]) -> bytes:
 
 
 def rows_of(path: str, options: dict[str, Any], chunk_bytes: int) -> list[tuple[Any, ...]]:
-    """Each row with its line and values, or what is wrong with it or with the file."""
+    """Read a file and return the line, error and values of each row, followed by the file's own error if any."""
     checked = copy_options(options, None)
     (file,) = find_files([path], checked, Outside())
     found: list[tuple[Any, ...]] = []
@@ -78,7 +78,7 @@ def rows_of(path: str, options: dict[str, Any], chunk_bytes: int) -> list[tuple[
                     error = parsed.errors.get(row)
                     told = None if error is None else plain(error.message)
                     cells = zip(parsed.targets, columns, strict=True)
-                    # A text that a cast reads may be left to the writer.
+                    # A string that a cast accepts may be left for the writer to convert.
                     values = {name: str(each[row]) for name, each in cells if error is None and each[row] is not None}
                     found.append((parsed.line_of(row), told, values))
         except CrateError as error:
@@ -87,7 +87,7 @@ def rows_of(path: str, options: dict[str, Any], chunk_bytes: int) -> list[tuple[
 
 
 def plain(message: str) -> str:
-    """A message without what depends on how much of a file was seen."""
+    """Remove the parts of a message that depend on how much of the file had been read."""
     message = re.sub(r"does not close at the end of its cell|; say skip = .*|; say encoding = .*", "", message)
     return re.sub(r"never closes|Byte \d+ of line \d+ \(\w+\)", "", message).strip()
 

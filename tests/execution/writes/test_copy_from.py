@@ -1,4 +1,4 @@
-"""COPY FROM: every format is read, bad rows are counted with their lines, and nothing fails in silence."""
+"""Tests COPY FROM: every format is read, bad rows are counted with their lines, and nothing fails silently."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_json_lines_are_imported(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_bad_json_lines_are_told_by_line(tmp_path: Path) -> None:
+def test_bad_json_lines_are_reported_with_their_line_numbers(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
             path = write(tmp_path, "bad.json", BAD_JSON)
@@ -111,8 +111,8 @@ def test_bad_json_lines_are_told_by_line(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_the_first_bad_line_is_told_without_a_summary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Blocks end in any order, but the first line is the first."""
+def test_the_first_bad_line_is_reported_without_a_summary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Blocks finish in any order, but the error with the lowest line number is reported."""
     monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 64)
 
     async def main() -> None:
@@ -130,7 +130,7 @@ def test_the_first_bad_line_is_told_without_a_summary(tmp_path: Path, monkeypatc
     trio.run(main)
 
 
-def test_a_file_that_breaks_off_is_an_error_that_says_what_was_written(tmp_path: Path) -> None:
+def test_a_truncated_file_is_an_error_that_reports_the_rows_written(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
             whole = gzip.compress("".join(f'{{"id":{i}}}\n' for i in range(9)).encode())
@@ -144,7 +144,7 @@ def test_a_file_that_breaks_off_is_an_error_that_says_what_was_written(tmp_path:
     trio.run(main)
 
 
-def test_csv_with_a_header_is_imported_and_its_bad_lines_told(tmp_path: Path) -> None:
+def test_csv_with_a_header_is_imported_and_its_bad_lines_are_reported(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
             path = write(tmp_path, "good.csv", GOOD_CSV)
@@ -209,7 +209,7 @@ def test_csv_times_may_be_milliseconds(tmp_path: Path, texts: list[str], expecte
     trio.run(main)
 
 
-def test_csv_with_lines_in_quotes_is_cut_between_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_csv_with_quoted_line_breaks_is_cut_between_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 16)
 
     async def main() -> None:
@@ -222,7 +222,7 @@ def test_csv_with_lines_in_quotes_is_cut_between_records(tmp_path: Path, monkeyp
     trio.run(main)
 
 
-def test_blocks_end_at_lines() -> None:
+def test_chunks_end_at_line_boundaries() -> None:
     assert last_line_end(b"a\nb\nc") == 4
     assert last_line_end(b"abc") == 0
     assert csv_cut(b'a,"x\ny"\nb,"z\n', ",") == (8, True)
@@ -268,8 +268,8 @@ def test_compressed_files_globs_and_lists_are_read(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_what_cannot_be_read_is_an_error(tmp_path: Path) -> None:
-    """weaknesses.md 4: CrateDB answers 0 rows."""
+def test_an_unreadable_source_is_an_error(tmp_path: Path) -> None:
+    """CrateDB returns 0 rows instead (weaknesses.md 4)."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
@@ -364,7 +364,9 @@ def test_constraints_defaults_and_generated_columns_hold(tmp_path: Path) -> None
     trio.run(main)
 
 
-def test_many_blocks_overlap_and_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_rows_are_lost_when_many_chunks_are_written_concurrently(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 4_096)
     definition = table((ID, column(2, "t", TEXT), column(3, "d", DOUBLE), column(4, "b", BIGINT)), shards=2)
 
@@ -379,7 +381,7 @@ def test_many_blocks_overlap_and_nothing_is_lost(tmp_path: Path, monkeypatch: py
     trio.run(main)
 
 
-def test_names_a_dynamic_table_does_not_know_become_columns_and_bad_ones_fail_their_rows(tmp_path: Path) -> None:
+def test_unknown_names_become_columns_of_a_dynamic_table_and_invalid_ones_fail_their_rows(tmp_path: Path) -> None:
     lines = [
         {"id": 1, "new": 5},
         {"id": 2, "new": "7", "o": {"k": [1]}},
@@ -404,7 +406,7 @@ def test_names_a_dynamic_table_does_not_know_become_columns_and_bad_ones_fail_th
     trio.run(main)
 
 
-def test_parquet_columns_a_dynamic_table_does_not_know_are_added(tmp_path: Path) -> None:
+def test_unknown_parquet_columns_are_added_to_a_dynamic_table(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, msgspec.structs.replace(table(), column_policy="dynamic")) as cluster:
             file = tmp_path / "rows.parquet"

@@ -1,4 +1,4 @@
-"""Parquet files: their types are those of new columns, and their values arrive as SQL has them."""
+"""Tests COPY FROM of Parquet files: new columns get the file's types, and values are converted to SQL values."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_new_columns_have_the_types_of_the_file(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_bytes_that_are_no_text_fail_their_rows(tmp_path: Path) -> None:
+def test_binary_values_that_are_not_utf8_fail_their_rows(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table((ID, column(2, "name", TEXT)))) as cluster:
             path = str(tmp_path / "bytes.parquet")
@@ -74,7 +74,7 @@ def test_bytes_that_are_no_text_fail_their_rows(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_list_of_columns_leaves_the_others_of_a_file_out(tmp_path: Path) -> None:
+def test_a_column_list_excludes_the_other_columns_of_a_file(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table((ID, column(2, "n", INTEGER)))) as cluster:
             pq.write_table(pa.table({"id": [1], "n": [2], "other": [3]}), tmp_path / "some.parquet")

@@ -1,4 +1,6 @@
-"""CSV and JSON files as people, Windows and spreadsheets save them: read right, or refused with the line and the reason."""
+"""Tests CSV and JSON files as people, Windows and spreadsheets save them: they are read, or rejected with line and
+reason.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ ROWS = [(1, "Zoë", 5), (2, "Łukasz", 6)]
 
 
 def load(tmp_path: Path, name: str, data: str | bytes, **options: Any) -> tuple[list[tuple[Any, ...]], str]:
-    """The rows of a table after COPY FROM of such a file, and what was told beside them: the warning or the error."""
+    """Import a file with COPY FROM, and return the table's rows and the warning or error message."""
     told = ""
 
     async def main() -> list[tuple[Any, ...]]:
@@ -66,7 +68,9 @@ def load(tmp_path: Path, name: str, data: str | bytes, **options: Any) -> tuple[
         ("flat_list.json", '[{"id":1,"name":"Zoë","n":5}, {"id":2,"name":"Łukasz","n":6}]', {}),
     ],
 )
-def test_the_same_rows_in_any_dress(tmp_path: Path, name: str, data: str | bytes, options: dict[str, Any]) -> None:
+def test_every_encoding_and_dialect_gives_the_same_rows(
+    tmp_path: Path, name: str, data: str | bytes, options: dict[str, Any]
+) -> None:
     assert load(tmp_path, name, data, **options) == (ROWS, "")
 
 
@@ -93,7 +97,7 @@ def test_the_same_rows_in_any_dress(tmp_path: Path, name: str, data: str | bytes
         ("unnamed.csv", "id,name,\n1,Ann,\n2,Bob,x\n", [1], "`x` stands where the header, line 1, has no name"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_read_is_named_and_the_rest_is_loaded(
+def test_unreadable_content_is_reported_and_the_rest_is_loaded(
     tmp_path: Path, name: str, data: str | bytes, ids: list[int], words: str
 ) -> None:
     rows, told = load(tmp_path, name, data)
@@ -102,7 +106,7 @@ def test_what_cannot_be_read_is_named_and_the_rest_is_loaded(
         assert part in told
 
 
-def test_a_quote_that_never_closes_takes_its_line_only_in_long_files(
+def test_an_unclosed_quote_in_a_long_file_fails_only_its_own_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 64)
@@ -114,7 +118,7 @@ def test_a_quote_that_never_closes_takes_its_line_only_in_long_files(
     assert "A quote opens in line 12 and never closes" in told
 
 
-def test_words_that_stand_for_null_are_an_option(tmp_path: Path) -> None:
+def test_the_null_string_option_defines_words_that_mean_null(tmp_path: Path) -> None:
     data = 'id,name,n\n1,n/a,5\n2,b,n/a\n3,,"n/a"\n'
     options = {"null_string": "n/a", "empty_string_as_null": True}
     assert load(tmp_path, "none.csv", data, **options) == ([(1, None, 5), (2, "b", None), (3, None, None)], "")

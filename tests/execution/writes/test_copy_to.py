@@ -1,4 +1,4 @@
-"""What COPY TO has reported is there after a power cut: the files, and their names."""
+"""Tests that the files of a successful COPY TO, and their names, survive a power cut."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from cratepy.protocols.http.replies import JsonLines
 from tests.execution.writes.fakes import NAME, table
 
 
-def test_files_are_synced_before_they_get_their_names_and_their_directory_after(
+def test_files_are_synced_before_they_are_renamed_and_their_directory_afterwards(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     calls: list[tuple[str, str]] = []

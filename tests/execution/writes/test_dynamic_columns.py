@@ -1,4 +1,4 @@
-"""Columns that a dynamic table does not have yet: added before the row is written, whoever else adds them meanwhile."""
+"""Tests that new columns of a dynamic table are added before the row is written, even with concurrent writers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ def dynamic(**more: Any) -> TableDefinition:
 
 
 def plan(definition: TableDefinition, new: dict[str, DataType], *, rows: int = 1, **more: Any) -> InsertPlan:
-    """INSERT INTO t (id, new…) VALUES ($1, $2, …), … as it was planned when none of the new columns was there."""
+    """Return the plan of INSERT INTO t (id, new…) VALUES ($1, $2, …), …, compiled before any of the new columns
+    existed.
+    """
     types = {"id": INTEGER, **new}
     values = [
         tuple(Parameter(row * len(types) + i, kind) for i, kind in enumerate(types.values())) for row in range(rows)
@@ -56,7 +58,7 @@ def plan(definition: TableDefinition, new: dict[str, DataType], *, rows: int = 1
 async def insert(
     cluster: Cluster, *rows: tuple[Any, ...], names: str = "x", node: Node | None = None, **more: Any
 ) -> Any:
-    """Rows of an id and a value for each of the names."""
+    """Insert rows that consist of an id and a value for each of the names."""
     new = dict.fromkeys(names.split(), UNDEFINED)
     parameters = [value for row in rows for value in row]
     statement = plan(cluster.definition, new, rows=len(rows), **more)
@@ -68,7 +70,7 @@ def types(cluster: Cluster) -> dict[str, str]:
 
 
 def stored(cluster: Cluster, name: str) -> list[Any]:
-    """(id, value) of all rows."""
+    """Return the (id, value) pairs of a column."""
     found = cluster.definition.column(name)
     assert found is not None
     return cluster.rows(("c1", f"c{found.oid}"))
@@ -83,13 +85,13 @@ def stored(cluster: Cluster, name: str) -> list[Any]:
         ([{"a": 1}], "object"), ([[{"a": 1}, None]], "object_array"),
     ],
 )  # fmt: skip
-def test_types_are_guessed_from_the_values(values: list[Any], name: str) -> None:
+def test_types_are_inferred_from_the_values(values: list[Any], name: str) -> None:
     errors: dict[int, CrateError] = {}
     assert guess_type(values, name="x", errors=errors).name == name
     assert not errors
 
 
-def test_new_columns_are_one_change_and_then_known(tmp_path: Path) -> None:
+def test_new_columns_are_added_in_one_cluster_state_change(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, dynamic()) as cluster:
             names = [f"new{i}" for i in range(limits.TABLE_COLUMNS_MAX - 1)]
@@ -104,7 +106,7 @@ def test_new_columns_are_one_change_and_then_known(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_column_without_a_value_is_not_made(tmp_path: Path) -> None:
+def test_a_column_with_only_nulls_is_not_created(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, dynamic()) as cluster:
             await insert(cluster, (1, None), (2, None))
@@ -162,8 +164,8 @@ def test_writers_that_add_the_same_column_both_succeed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("value", ["17", "words"])
-def test_the_slower_of_two_types_is_cast_or_refused_and_nothing_is_half_written(tmp_path: Path, value: str) -> None:
-    """Both planned and guessed before either asked the master; the number is first."""
+def test_the_loser_of_a_type_race_is_cast_or_refused_and_nothing_is_half_written(tmp_path: Path, value: str) -> None:
+    """Both writers infer a type before either asks the master, and the number wins."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, dynamic(), nodes=2, owners=("n1", "n2")) as cluster:
@@ -179,7 +181,7 @@ def test_the_slower_of_two_types_is_cast_or_refused_and_nothing_is_half_written(
                 ready, submit = trio.Event(), cluster.nodes[1].cluster.submit
 
                 async def held(command: Any, **more: Any) -> Any:
-                    # The second writer has made up its mind before the first one's column is there.
+                    # The second writer has chosen its type before the first one's column exists.
                     ready.set()
                     await cluster.shared.wait_changed()
                     return await submit(command, **more)
@@ -201,7 +203,7 @@ def test_the_slower_of_two_types_is_cast_or_refused_and_nothing_is_half_written(
     trio.run(main)
 
 
-def test_bulk_rows_with_new_columns_fail_alone(tmp_path: Path) -> None:
+def test_bulk_rows_with_new_columns_fail_individually(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, dynamic()) as cluster:
             statement = plan(cluster.definition, {"x": UNDEFINED})
@@ -229,7 +231,7 @@ def test_an_upsert_sets_a_column_that_is_new(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_table_that_became_strict_takes_no_new_column(tmp_path: Path) -> None:
+def test_a_table_that_became_strict_accepts_no_new_column(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, msgspec.structs.replace(dynamic(), column_policy="strict")) as cluster:
             with pytest.raises(ColumnUnknown, match="Column x unknown"):
@@ -251,7 +253,7 @@ def test_a_table_that_became_strict_takes_no_new_column(tmp_path: Path) -> None:
         ("t", "x" * 32_767, BadRequest, "32767 bytes"),
     ],
 )
-def test_bad_names_and_values_are_refused_whole(
+def test_bad_names_and_values_are_refused_without_writing_anything(
     tmp_path: Path, name: str, value: Any, error: type[CrateError], words: str
 ) -> None:
     async def main() -> None:
@@ -265,7 +267,7 @@ def test_bad_names_and_values_are_refused_whole(
 
 
 @pytest.mark.parametrize(("depth", "is_fine"), [(limits.ARRAY_DEPTH_MAX, True), (limits.ARRAY_DEPTH_MAX + 1, False)])
-def test_arrays_nest_as_deep_as_can_be_stored(tmp_path: Path, depth: int, is_fine: bool) -> None:
+def test_arrays_may_nest_up_to_the_depth_limit(tmp_path: Path, depth: int, is_fine: bool) -> None:
     value: Any = 1
     for _ in range(depth):
         value = [value]

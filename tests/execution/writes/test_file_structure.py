@@ -30,7 +30,7 @@ def spread(value: Any, chance: random.Random) -> str:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_json_gives_its_rows_and_their_lines_wherever_it_breaks(tmp_path: Path, seed: int) -> None:
+def test_json_gives_the_same_rows_and_correct_lines_wherever_its_lines_break(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     rows = [{"id": n, "name": chance.choice([*WORDS, [{"k": 1}, {"k": [{}]}]])} for n in range(8)]
     is_array = chance.random() < 0.5
@@ -58,7 +58,9 @@ def test_json_gives_its_rows_and_their_lines_wherever_it_breaks(tmp_path: Path, 
         ('[{"id":1},\n{"id":2},\n', [(1, "1"), (2, "2"), ("file", None)]),
     ],
 )
-def test_a_malformed_json_row_costs_only_itself(tmp_path: Path, text: str, expected: list[tuple[Any, ...]]) -> None:
+def test_a_malformed_json_row_does_not_affect_other_rows(
+    tmp_path: Path, text: str, expected: list[tuple[Any, ...]]
+) -> None:
     for chunk_bytes in (1, 1 << 20):
         found = read(tmp_path, "a.json", text, chunk_bytes)
         assert [(line, None if error else values["id"]) for line, error, values in found] == expected
@@ -75,7 +77,7 @@ def test_only_one_json_row_has_to_fit_in_memory(tmp_path: Path, monkeypatch: pyt
 
 @pytest.mark.parametrize("quoting", [csv.QUOTE_ALL, csv.QUOTE_NONE])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-def test_comments_and_escapes_leave_values_and_lines_as_they_are(
+def test_comments_and_escapes_do_not_change_values_or_line_numbers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quoting: Any, line_end: str
 ) -> None:
     monkeypatch.setattr(header, "HEADER_BYTES", 40)

@@ -1,4 +1,4 @@
-"""Statements gathered from a pipeline leave what they leave when they run one after the other until one fails."""
+"""Tests that batched pipelined statements have the same effect as running them in order until one fails."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def definition() -> Any:
 
 
 async def run_singly(cluster: Cluster, plan: Any, rows: list[list[Any]]) -> list[Any]:
-    """What each statement answers, up to the first that fails."""
+    """Run the statements one at a time, and return their results up to the first failure."""
     service = cluster.first.writes
     kind = type(plan).__name__.removesuffix("Plan").lower()
     told: list[Any] = []
@@ -57,7 +57,9 @@ async def run_gathered(cluster: Cluster, plan: Any, rows: list[list[Any]]) -> li
 
 
 def random_rows(rng: random.Random, kind: str, count: int) -> list[list[Any]]:
-    """Parameters of which few are bad: keys that exist or are there twice, NULLs, violated checks, unreadable texts."""
+    """Return parameter rows of which a few are bad: existing or repeated keys, NULLs, violated checks, unparsable
+    strings.
+    """
     bad = rng.choice((0.0, 0.02, 0.2))
     rows: list[list[Any]] = []
     for i in range(count):
@@ -73,7 +75,8 @@ def random_rows(rng: random.Random, kind: str, count: int) -> list[list[Any]]:
                 case 2:
                     number = -1
                 case 3:
-                    # A single UPDATE reads its values only if it finds the row; gathered ones are read as a Bind would.
+                    # A single UPDATE converts its values only if it finds the row, but batched ones are converted as at
+                    # Bind.
                     key = rng.randrange(40) if kind == "update" else key
                     number = "x"
                 case _:
@@ -84,7 +87,9 @@ def random_rows(rng: random.Random, kind: str, count: int) -> list[list[Any]]:
 
 @pytest.mark.parametrize("owners", [("n1",), ("n1", "n2")], ids=["here", "two-nodes"])
 @pytest.mark.parametrize("kind", ["insert", "update", "delete"])
-def test_gathered_statements_leave_what_single_ones_leave(kind: str, owners: tuple[str, ...], tmp_path: Path) -> None:
+def test_batched_statements_have_the_same_effect_as_single_ones(
+    kind: str, owners: tuple[str, ...], tmp_path: Path
+) -> None:
     rng = random.Random(f"{kind} {len(owners)}")
     n, checks = Parameter(2, BIGINT), {"checks": CHECKS}
 

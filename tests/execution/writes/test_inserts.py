@@ -1,4 +1,4 @@
-"""INSERT: rows land where they belong, and what cannot be written is told in CrateDB's words."""
+"""Tests INSERT: rows reach the right shards, and rejected rows get CrateDB's error messages."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_one_row_is_written_without_the_engine(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_columns_that_are_not_named_are_null_or_have_their_default(tmp_path: Path) -> None:
+def test_omitted_columns_are_null_or_get_their_default(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
             defaults = (Item(9, "n", literal(7, BIGINT)),)
@@ -113,8 +113,8 @@ def test_a_duplicate_key_is_an_error(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_duplicate_among_several_rows_is_an_error_that_counts(tmp_path: Path) -> None:
-    """weaknesses.md 3: CrateDB drops the row silently."""
+def test_a_duplicate_among_several_rows_is_an_error_that_reports_the_rows_written(tmp_path: Path) -> None:
+    """CrateDB drops the row silently (weaknesses.md 3)."""
 
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
@@ -215,8 +215,8 @@ def test_rows_without_a_key_get_new_ids(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_rows_are_found_under_their_routing_column(tmp_path: Path) -> None:
-    """CLUSTERED BY part of the key: all rows of one value are in one shard."""
+def test_rows_with_the_same_routing_value_share_a_shard(tmp_path: Path) -> None:
+    """When CLUSTERED BY is part of the key, all rows with the same value are in one shard."""
     definition = table(key=("id", "a"), clustered_by="a", shards=5)
 
     async def main() -> None:
@@ -232,7 +232,7 @@ def test_rows_are_found_under_their_routing_column(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_every_type_survives_the_way_in(tmp_path: Path) -> None:
+def test_values_of_every_type_are_read_back_unchanged(tmp_path: Path) -> None:
     kinds: list[tuple[DataType, Any]] = [
         (INTEGER, 5),
         (numeric(10, 2), "12.50"),
@@ -289,7 +289,7 @@ def test_on_conflict_do_update_sees_the_stored_and_the_proposed_row(tmp_path: Pa
             )
             assert result.rowcount == 2
             assert cluster.rows() == [(1, "y", 15), (2, "new", 7)]
-            # The same key several times: one after the other.
+            # Repetitions of the same key are applied in order.
             rows = [(3, "r", 1)] * 4
             assert (await insert(cluster, rows, conflict=ConflictAction(assignments=assignments))).rowcount == 4
             assert cluster.rows()[2] == (3, "r", 4)
@@ -359,7 +359,7 @@ def test_new_keys_of_dynamic_objects_become_columns_first(tmp_path: Path) -> Non
         ("d", {"k" * 256: 1}, InvalidColumnName, '"' + "k" * 256 + '" is longer than 255 bytes'),
     ],
 )
-def test_objects_refuse_in_cratedbs_words(
+def test_invalid_objects_are_refused_with_cratedb_messages(
     tmp_path: Path, target: str, value: dict[str, Any], error: type[CrateError], words: str
 ) -> None:
     async def main() -> None:
@@ -370,7 +370,7 @@ def test_objects_refuse_in_cratedbs_words(
     trio.run(main)
 
 
-def test_a_nested_part_that_does_not_fit_its_guessed_type_is_named_with_its_path(tmp_path: Path) -> None:
+def test_a_nested_value_that_does_not_fit_its_inferred_type_is_reported_with_its_path(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(OBJECTS)) as cluster:
             await insert(cluster, [(1, {"g": {"h": 1}})], ["id", "d"])
@@ -385,7 +385,7 @@ def test_a_nested_part_that_does_not_fit_its_guessed_type_is_named_with_its_path
     trio.run(main)
 
 
-def test_ignored_objects_keep_what_they_are_given(tmp_path: Path) -> None:
+def test_ignored_objects_store_unknown_keys_unchanged(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(OBJECTS)) as cluster:
             await insert(cluster, [(1, {"a": 1, "x": "a", "y": {"z": 1}}), (2, {"a": "2", "x": 5})], ["id", "i"])
@@ -422,7 +422,7 @@ def test_a_query_is_written_batch_by_batch(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_query_ends_with_its_first_bad_row(tmp_path: Path) -> None:
+def test_an_insert_from_a_query_stops_at_its_first_bad_row(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
             await insert(cluster, [(1, "x", 1)])
@@ -459,7 +459,7 @@ def test_every_bulk_item_has_a_new_id(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_bulk_items_fail_alone(tmp_path: Path) -> None:
+def test_bulk_items_fail_individually(tmp_path: Path) -> None:
     definition = table(
         (ID, column(2, "a", TEXT, is_nullable=False), column(3, "n", BIGINT)),
         checks=(CheckConstraint("positive", '"n" > 0'),),
@@ -552,8 +552,10 @@ def test_bulk_keeps_conflict_actions_and_computed_values(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("key", [("id",), ("a", "id"), ()])
 @pytest.mark.parametrize("count", [200, 2_100])
-def test_items_of_a_big_bulk_fail_alone_on_all_shards(tmp_path: Path, key: tuple[str, ...], count: int) -> None:
-    """So many that ids are arrays, and the rows of a shard a part of those that came."""
+def test_items_of_a_large_bulk_fail_individually_on_all_shards(
+    tmp_path: Path, key: tuple[str, ...], count: int
+) -> None:
+    """The bulk is large enough that ids are arrays and each shard's rows are a slice of the whole."""
     columns = (ID, column(2, "a", TEXT), column(3, "n", BIGINT, is_nullable=False))
 
     async def main() -> None:
@@ -602,7 +604,7 @@ def test_arrays_and_objects_of_a_big_bulk_are_read_from_buffer_and_segment(tmp_p
 
 
 @pytest.mark.parametrize("count", [200, 2_100])
-def test_rows_of_a_big_bulk_are_where_their_ids_say(tmp_path: Path, count: int) -> None:
+def test_rows_of_a_large_bulk_are_in_the_shards_of_their_ids(tmp_path: Path, count: int) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(shards=3)) as cluster:
             plan = parameters_plan(cluster.definition, ["id", "a", "n"])
@@ -637,7 +639,7 @@ def test_bulk_with_several_rows_per_item_counts_per_item(tmp_path: Path) -> None
     trio.run(main)
 
 
-def test_parameters_of_a_bulk_are_columns_the_engine_can_name() -> None:
+def test_bulk_parameters_become_columns_with_valid_engine_ids() -> None:
     from cratepy.execution.writes.row_expressions import with_columns_for_parameters
 
     column_of = with_columns_for_parameters(Parameter(0, BIGINT))

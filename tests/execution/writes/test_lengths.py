@@ -1,4 +1,4 @@
-"""Texts with an index have a longest length, whatever stands beside them."""
+"""Tests that the length limit of indexed strings applies to each value, whatever else is in the column."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The primary's side of writes: memory stays bounded when the disk is slow, ASYNC waits for nobody."""
+"""Tests writes on the primary: memory stays bounded when the disk is slow, and ASYNC durability does not wait for the
+disk.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +18,13 @@ from cratepy.execution.writes.begun import Outcome
 from cratepy.storage.filesystem import AppendFile, RealFileSystem
 from tests.execution.writes.fakes import context, error_of, open_cluster, parameters_plan, table, values_plan
 
-#: Big enough that a hundred of them are above the bound of the test.
+#: Large enough that a hundred of them exceed the test's limit.
 TEXT = "x" * 8192
 BOUND = 512 * limits.KIB
 
 
 class SlowDisk(RealFileSystem):
-    """No file of a segment is begun before ``is_fast`` is set; logs are written at once."""
+    """A file system that blocks the creation of segment files until ``is_fast`` is set. Translogs are not delayed."""
 
     def __init__(self) -> None:
         self.is_fast = threading.Event()
@@ -34,7 +36,7 @@ class SlowDisk(RealFileSystem):
 
 
 class NoSync(RealFileSystem):
-    """Logs cannot be synced before ``may_sync`` is set."""
+    """A file system on which syncs block until ``may_sync`` is set."""
 
     def __init__(self) -> None:
         self.may_sync = threading.Event()
@@ -47,7 +49,7 @@ class NoSync(RealFileSystem):
 
 
 class FailingDisk(NoSync):
-    """Syncs fail once ``may_sync`` is not set any more."""
+    """A file system on which syncs fail once ``may_sync`` is cleared."""
 
     def append(self, path: Path, *, at: int | None = None) -> AppendFile:
         return _Failing(super().append(path, at=at), self.may_sync)
@@ -73,8 +75,8 @@ class _Failing(_Waiting):
         self._file.sync()
 
 
-def test_the_outcome_is_unknown_if_the_disk_fails_when_the_row_is_in_the_log(tmp_path: Path) -> None:
-    """Other copies may have it by then, and one of them will lead."""
+def test_the_outcome_is_unknown_if_the_disk_fails_after_the_row_is_in_the_translog(tmp_path: Path) -> None:
+    """A replica may already have the row, and may be promoted."""
     disk = FailingDisk()
     disk.may_sync.set()
 
@@ -122,7 +124,7 @@ def test_a_flood_of_writes_waits_and_then_is_refused_while_the_disk_is_slow(
             assert refused
             assert {type(error) for error in refused} == {TooManyRequests}
             assert "[write_buffer]" in str(refused[0])
-            # One look in 64 small writes or 4 MiB, and the writes that were past the look already.
+            # The buffer is checked once per 64 small writes or 4 MiB, and some writes had already passed the check.
             assert highest < BOUND + 4 * limits.MIB + 64 * len(TEXT)
             disk.is_fast.set()
             await write(50)
@@ -154,7 +156,7 @@ def test_an_asynchronous_write_does_not_wait_for_the_disk(tmp_path: Path) -> Non
 
 
 class Told:
-    """A waiter for several rows."""
+    """Collects the outcomes of several pending writes."""
 
     def __init__(self, expected: int) -> None:
         self.outcomes: list[Outcome] = []
@@ -167,7 +169,7 @@ class Told:
             self.are_all.set()
 
 
-def test_a_row_begun_without_waiting_is_told_when_the_disk_has_it_and_so_is_its_refusal(tmp_path: Path) -> None:
+def test_a_pending_write_and_its_rejection_are_reported_only_once_durable(tmp_path: Path) -> None:
     disk = NoSync()
     disk.may_sync.set()
 
@@ -192,7 +194,7 @@ def test_a_row_begun_without_waiting_is_told_when_the_disk_has_it_and_so_is_its_
     trio.run(main)
 
 
-def test_a_row_that_has_to_wait_for_room_is_not_begun(tmp_path: Path) -> None:
+def test_a_row_that_must_wait_for_buffer_capacity_does_not_take_the_fast_path(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(shards=1)) as cluster:
             service, definition = cluster.first.writes, cluster.definition
@@ -206,7 +208,7 @@ def test_a_row_that_has_to_wait_for_room_is_not_begun(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_what_needs_columns_is_not_begun(tmp_path: Path) -> None:
+def test_a_write_that_needs_the_columnar_path_does_not_take_the_fast_path(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, table(shards=1)) as cluster:
             service, definition = cluster.first.writes, cluster.definition
@@ -220,7 +222,7 @@ def test_what_needs_columns_is_not_begun(tmp_path: Path) -> None:
 
 
 def test_a_big_bulk_is_acknowledged_when_all_its_shards_are_on_disk(tmp_path: Path) -> None:
-    """Their syncs begin while other shards are written; the answer waits for the last one."""
+    """Syncs start while other shards are being written, and the reply waits for the last one."""
     disk = NoSync()
     disk.may_sync.set()
 

@@ -86,8 +86,8 @@ def test_updates_and_deletes_work_on_rows_of_other_nodes(tmp_path: Path) -> None
     trio.run(main)
 
 
-def test_a_lost_reply_is_asked_for_again_and_not_executed_again(tmp_path: Path) -> None:
-    """Without operation ids the repeat would find its own row: a duplicate."""
+def test_a_write_whose_reply_was_lost_is_retried_but_not_executed_again(tmp_path: Path) -> None:
+    """Without request ids, the retry would find its own row and report a duplicate."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
@@ -103,7 +103,7 @@ def test_a_lost_reply_is_asked_for_again_and_not_executed_again(tmp_path: Path) 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
 
-def test_a_duplicate_is_answered_from_memory_as_it_was(tmp_path: Path) -> None:
+def test_a_retried_duplicate_gets_the_original_reply_from_memory(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
             await fill(cluster, 1)
@@ -115,7 +115,7 @@ def test_a_duplicate_is_answered_from_memory_as_it_was(tmp_path: Path) -> None:
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
 
-def test_a_write_is_asked_for_again_wherever_its_shard_is_by_then(tmp_path: Path) -> None:
+def test_a_write_is_retried_with_the_same_request_id_after_its_node_restarts(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
             node = cluster.shared.state.nodes["n2"]
@@ -138,7 +138,7 @@ def test_a_write_is_asked_for_again_wherever_its_shard_is_by_then(tmp_path: Path
 
 
 def _led_by(node_id: str, cluster: Cluster) -> ClusterState:
-    """Another copy, on this node, is the primary."""
+    """Return a cluster state in which another copy, on the given node, is the primary."""
     state = cluster.shared.state
     table = state.tables[cluster.uuid]
     routing = tuple(
@@ -156,10 +156,10 @@ def _led_by(node_id: str, cluster: Cluster) -> ClusterState:
 
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("was_replicated", [False, True])
-def test_a_write_of_a_nodes_own_shard_is_done_once_if_another_copy_takes_over(
+def test_a_write_to_a_local_primary_is_applied_once_if_a_replica_is_promoted(
     tmp_path: Path, count: int, was_replicated: bool
 ) -> None:
-    """Its name is in the log that the replicas have."""
+    """The request id is in the translog that the replicas have."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, table(shards=1), nodes=2) as cluster:
@@ -194,8 +194,8 @@ def test_a_write_of_a_nodes_own_shard_is_done_once_if_another_copy_takes_over(
 
 
 @pytest.mark.parametrize("owner", ["n1", "n2"])
-def test_a_refresh_goes_on_where_the_shard_has_moved_to(tmp_path: Path, owner: str) -> None:
-    """It waited for the copy that was about to lead, and failed when that one did."""
+def test_a_refresh_continues_on_the_new_primary_when_the_shard_moves(tmp_path: Path, owner: str) -> None:
+    """The refresh was waiting for the copy about to be promoted, and must not fail when that happens."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, table(shards=1), nodes=2, owners=(owner,)) as cluster:
@@ -244,13 +244,13 @@ def _without_n2(cluster: Cluster) -> ClusterState:
 
 
 def _leave_after(cluster: Cluster, requests: int) -> None:
-    """The other node executes so many more requests, dies with the answer of the last, and is known to be gone."""
+    """Make the other node execute this many more requests, die before its last reply, and leave the cluster."""
     cluster.first.transport.faults = [""] * (requests - 1) + ["dies"]
     cluster.first.transport.on_death = lambda: cluster.shared.publish(_without_n2(cluster))
 
 
 def test_the_outcome_is_unknown_as_soon_as_the_node_that_got_the_write_is_gone(tmp_path: Path) -> None:
-    """Whether it comes back or not: no other process can know. It was waited for a minute."""
+    """No other node can know the outcome, whether or not that node returns, so the write must not wait for a minute."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
@@ -264,8 +264,10 @@ def test_the_outcome_is_unknown_as_soon_as_the_node_that_got_the_write_is_gone(t
 
 
 @pytest.mark.parametrize("expects_version", [False, True])
-def test_an_update_whose_outcome_is_unknown_is_not_told_as_a_failed_read(tmp_path: Path, expects_version: bool) -> None:
-    """Before it tells of rows that it did not write, an update reads them once more, and that fails here, too."""
+def test_an_update_with_an_unknown_outcome_is_not_reported_as_a_failed_read(
+    tmp_path: Path, expects_version: bool
+) -> None:
+    """Before reporting rows that it did not write, an update reads them again, and that read also fails here."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
@@ -279,7 +281,7 @@ def test_an_update_whose_outcome_is_unknown_is_not_told_as_a_failed_read(tmp_pat
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
 
-def test_reads_of_a_lost_shard_fail_at_once_and_name_it(tmp_path: Path) -> None:
+def test_reads_of_a_lost_shard_fail_immediately_and_name_it(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
             await fill(cluster, 3)
@@ -318,7 +320,7 @@ def test_reads_wait_for_a_shard_that_is_being_opened(tmp_path: Path, monkeypatch
             cluster.shared.publish(opening)
 
             async def start_later() -> None:
-                for _ in range(3 * limits.ROUTING_RETRIES_MAX):  # news of other tables is no reason to give up
+                for _ in range(3 * limits.ROUTING_RETRIES_MAX):  # changes to other tables must not use up the retries
                     await trio.sleep(0.1)
                     cluster.shared.publish(cluster.shared.state)
                 cluster.shared.publish(started)
@@ -334,7 +336,7 @@ def test_reads_wait_for_a_shard_that_is_being_opened(tmp_path: Path, monkeypatch
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
 
-def test_a_forgotten_operation_is_not_executed_again(tmp_path: Path, monkeypatch: Any) -> None:
+def test_a_retry_of_a_forgotten_request_is_not_executed_again(tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(limits, "WRITE_OPERATIONS_REMEMBERED", 1)
 
     async def main() -> None:
@@ -381,7 +383,7 @@ def test_writes_wait_for_a_primary_that_moves(tmp_path: Path) -> None:
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
 
-def test_a_primary_that_does_not_come_is_told(tmp_path: Path, monkeypatch: Any) -> None:
+def test_a_missing_primary_is_reported(tmp_path: Path, monkeypatch: Any) -> None:
     assert limits.WRITE_MISSING_PRIMARY_S < 5, "as long as a client has patience"
     monkeypatch.setattr(limits, "WRITE_MISSING_PRIMARY_S", 0.0)
     monkeypatch.setattr(limits, "ROUTING_RETRIES_MAX", 1)
@@ -408,7 +410,7 @@ def test_a_primary_that_does_not_come_is_told(tmp_path: Path, monkeypatch: Any) 
 
 
 def test_increments_from_two_nodes_are_all_counted(tmp_path: Path) -> None:
-    """The optimistic loop: no update of the other node is overwritten."""
+    """The optimistic loop must not overwrite any update from the other node."""
 
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
@@ -427,7 +429,7 @@ def test_increments_from_two_nodes_are_all_counted(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_failed_shard_is_an_error_of_its_rows(tmp_path: Path) -> None:
+def test_a_failed_shard_fails_its_rows(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
             for shard in cluster.first.store.shards():

@@ -1,4 +1,4 @@
-"""What a client was shown must survive a power cut: who reads a change by key waits until the disk has it."""
+"""Tests that what a client has read survives a power cut: a read by key waits until the change it sees is durable."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.execution.writes.test_primary import NoSync
 
 
 async def begun(nursery: trio.Nursery, work: Callable[[], Awaitable[Any]], ended: list[Any]) -> None:
-    """Start the work and give it time to do what it can without the disk."""
+    """Start the work, and wait until it can make no more progress without the disk."""
 
     async def run() -> None:
         ended.append(await work())
@@ -28,7 +28,7 @@ async def begun(nursery: trio.Nursery, work: Callable[[], Awaitable[Any]], ended
 
 @asynccontextmanager
 async def held(disk: NoSync) -> AsyncIterator[None]:
-    """No sync ends in here."""
+    """Block all syncs for the duration of the block."""
     disk.may_sync.clear()
     try:
         yield
@@ -38,7 +38,7 @@ async def held(disk: NoSync) -> AsyncIterator[None]:
 
 @pytest.mark.parametrize("reader", [0, 1], ids=["where the shard is", "on another node"])
 @pytest.mark.parametrize("change", ["insert", "update", "delete"])
-def test_a_read_by_key_waits_for_the_change_it_shows(tmp_path: Path, change: str, reader: int) -> None:
+def test_a_read_by_key_waits_until_the_change_that_it_sees_is_durable(tmp_path: Path, change: str, reader: int) -> None:
     disk = NoSync()
     disk.may_sync.set()
 
@@ -69,7 +69,7 @@ def test_a_read_by_key_waits_for_the_change_it_shows(tmp_path: Path, change: str
     trio.run(main)
 
 
-def test_that_there_is_no_row_to_change_is_told_when_its_end_is_durable(tmp_path: Path) -> None:
+def test_a_missing_row_is_reported_only_once_its_deletion_is_durable(tmp_path: Path) -> None:
     disk = NoSync()
     disk.may_sync.set()
 
@@ -89,7 +89,7 @@ def test_that_there_is_no_row_to_change_is_told_when_its_end_is_durable(tmp_path
     trio.run(main)
 
 
-def test_searches_show_a_change_when_the_disk_has_it(tmp_path: Path) -> None:
+def test_a_change_becomes_visible_to_queries_only_once_it_is_durable(tmp_path: Path) -> None:
     disk = NoSync()
     disk.may_sync.set()
 

@@ -1,4 +1,4 @@
-"""UPDATE and DELETE of one row by its key do the same by row as in columns."""
+"""Tests that UPDATE and DELETE of one row by key give the same result on the single-row path and the columnar path."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ SOURCES = tuple(f"c{i + 1}" for i in range(len(TYPES) + 1))
 
 
 class Ways:
-    """Counts what was done by row; can be closed."""
+    """Counts the writes that took the single-row path, and can disable that path."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.is_open = True
@@ -89,7 +89,9 @@ VALUES = [None, "x", "", "é" * 5, "123456", "x" * 40_000, True, 0, -1, 2**15, 2
 
 @pytest.mark.parametrize("name", TYPES)
 @pytest.mark.parametrize("is_parameter", [True, False])
-def test_a_value_has_the_same_outcome_both_ways(tmp_path: Path, ways: Ways, name: str, *, is_parameter: bool) -> None:
+def test_a_value_has_the_same_outcome_on_both_paths(
+    tmp_path: Path, ways: Ways, name: str, *, is_parameter: bool
+) -> None:
     kind = TYPES[name]
 
     async def main() -> None:
@@ -98,9 +100,9 @@ def test_a_value_has_the_same_outcome_both_ways(tmp_path: Path, ways: Ways, name
             await cluster.first.writes.insert(values_plan(rows, WIDE), context())
             for value in VALUES:
                 if not is_parameter and not _is_of(value, kind):
-                    continue  # no compiler makes such a literal
+                    continue  # the compiler never produces such a literal
                 if type(value) is int and value >= 2**63 and kind is DOUBLE:
-                    continue  # sessions make floats of whole numbers for doubles
+                    continue  # sessions convert integers to floats for double parameters
                 expression = Parameter(0, kind) if is_parameter else literal(value, kind)
                 outcomes = []
                 for key in (1, 2):
@@ -114,7 +116,7 @@ def test_a_value_has_the_same_outcome_both_ways(tmp_path: Path, ways: Ways, name
     trio.run(main)
 
 
-def test_a_change_begun_without_waiting_is_in_the_log_and_says_how_many_rows(tmp_path: Path) -> None:
+def test_a_pending_change_is_written_and_reports_its_row_count(tmp_path: Path) -> None:
     definition = table((ID, column(2, "t", TEXT)))
 
     async def main() -> None:
@@ -141,7 +143,7 @@ def test_a_change_begun_without_waiting_is_in_the_log_and_says_how_many_rows(tmp
 
 
 def _is_of(value: Any, kind: DataType) -> bool:
-    """Whether a literal of the type may have this value."""
+    """Return True if a literal of the type can have this value."""
     if value is None:
         return True
     if kind.kind == "array":
@@ -156,7 +158,7 @@ def _is_of(value: Any, kind: DataType) -> bool:
     return type(value) is int and -(2**bits) <= value < 2**bits and (kind.kind != "date" or value % 86_400_000 == 0)
 
 
-def test_rows_that_are_there_and_those_that_are_not(tmp_path: Path, ways: Ways) -> None:
+def test_the_fast_path_handles_existing_and_missing_rows(tmp_path: Path, ways: Ways) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
             await fill(cluster)
@@ -177,9 +179,7 @@ def test_rows_that_are_there_and_those_that_are_not(tmp_path: Path, ways: Ways) 
     trio.run(main)
 
 
-def test_a_row_on_another_node_is_updated_the_general_way_and_deleted_by_one_message(
-    tmp_path: Path, ways: Ways
-) -> None:
+def test_a_remote_row_is_updated_on_the_general_path_and_deleted_with_one_request(tmp_path: Path, ways: Ways) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
             await fill(cluster)
@@ -191,8 +191,10 @@ def test_a_row_on_another_node_is_updated_the_general_way_and_deleted_by_one_mes
     trio.run(main)
 
 
-def test_who_is_overtaken_reads_again(tmp_path: Path, ways: Ways, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Between the read and the write another writer changes the row: its other column must not be undone."""
+def test_an_update_that_loses_a_race_reads_the_row_again(
+    tmp_path: Path, ways: Ways, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another writer changes the row between the read and the write, and its change must not be undone."""
     read = Shard.get
 
     async def main() -> None:
@@ -227,7 +229,7 @@ UPSERTS: dict[str, list[tuple[str, Any]]] = {
 
 @pytest.mark.parametrize("name", UPSERTS)
 @pytest.mark.parametrize("needs_a", [False, True])
-def test_an_upsert_has_the_same_outcome_both_ways(tmp_path: Path, ways: Ways, name: str, *, needs_a: bool) -> None:
+def test_an_upsert_has_the_same_outcome_on_both_paths(tmp_path: Path, ways: Ways, name: str, *, needs_a: bool) -> None:
     columns = (ID, column(2, "a", TEXT, is_nullable=not needs_a), column(3, "n", BIGINT))
     action = ConflictAction(assignments=tuple(Item(500 + i, *one) for i, one in enumerate(UPSERTS[name])))
 
@@ -258,7 +260,7 @@ def test_an_upsert_has_the_same_outcome_both_ways(tmp_path: Path, ways: Ways, na
     trio.run(main)
 
 
-def test_an_upsert_that_is_overtaken_goes_the_general_way(
+def test_an_upsert_that_loses_a_race_takes_the_general_path(
     tmp_path: Path, ways: Ways, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read = Shard.get

@@ -1,4 +1,4 @@
-"""Every step of a write gives one row what it gives a column of them."""
+"""Tests that every step of a write gives the same result for a single row as for a column."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ from cratepy.model.types import (
 )
 from tests.execution.writes.fakes import column, table
 
-#: Types → how many of the edge values below one row takes at least: a step that takes none would agree, too.
+#: Each type, with the minimum number of the edge values below that the single-row path must accept. A step that
+#: accepted none would agree trivially.
 TYPES: Final[list[tuple[DataType, int]]] = [
     (BOOLEAN, 30),
     (DataType("byte"), 10),
@@ -65,7 +66,7 @@ TYPES: Final[list[tuple[DataType, int]]] = [
     (DataType("geo_point"), 2),
     (DataType("float_vector", length=2), 2),
 ]
-#: Kinds that are no key.
+#: Kinds that cannot be in a primary key.
 NO_KEYS: Final = ("array", "geo_point", "float_vector")
 EDGES: Final[list[Any]] = [
     True, False, 0, 1, -1, 127, 128, -129, 2**15, 2**31, -(2**31), 2**53 + 1, 2**63 - 1, 2**63, -(2**63), 10**40,
@@ -79,7 +80,7 @@ EDGES: Final[list[Any]] = [
 
 
 def _drawn(chance: random.Random) -> Any:
-    """A value of any kind, often one that is nearly another's."""
+    """Return a random value of any kind, often one that resembles another kind."""
     match chance.randrange(5):
         case 0:
             return chance.choice((-1, 1)) * chance.getrandbits(chance.randint(1, 66))
@@ -94,7 +95,7 @@ def _drawn(chance: random.Random) -> Any:
 
 
 def _by_row(value: Any, data_type: DataType) -> Any:
-    """What one row gets; None: it goes in columns."""
+    """Return the single-row path's result for a value, or None if it needs the columnar path."""
     fit = by_row(data_type)
     assert fit is not None
     try:
@@ -112,14 +113,16 @@ def _in_column(value: Any, data_type: DataType) -> Any:
 
 
 @pytest.mark.parametrize(("data_type", "taken_min"), TYPES, ids=lambda value: getattr(value, "name", ""))
-def test_a_value_is_the_same_by_row_and_in_a_column(data_type: DataType, taken_min: int) -> None:
+def test_a_value_is_converted_identically_on_the_single_row_and_columnar_paths(
+    data_type: DataType, taken_min: int
+) -> None:
     chance = random.Random(7)
     taken = 0
     for value in [*EDGES, *(_drawn(chance) for _ in range(2_000))]:
         found = _by_row(value, data_type)
         if found is not None:
             taken += value in EDGES
-            # Texts tell -0.0 from 0.0, 1 from True, and NaN from nothing.
+            # repr distinguishes -0.0 from 0.0 and 1 from True, and makes NaN equal to itself.
             assert repr(found) == repr(_in_column(value, data_type)), value
     assert taken >= taken_min
 
@@ -128,7 +131,9 @@ def test_a_value_is_the_same_by_row_and_in_a_column(data_type: DataType, taken_m
 @pytest.mark.parametrize(
     "data_type", [kind for kind, _ in TYPES if kind.kind not in NO_KEYS], ids=lambda kind: kind.name
 )
-def test_a_row_has_the_same_id_and_shard_by_row_and_in_columns(data_type: DataType, key: tuple[str, ...]) -> None:
+def test_a_row_has_the_same_id_and_shard_on_the_single_row_and_columnar_paths(
+    data_type: DataType, key: tuple[str, ...]
+) -> None:
     definition = table((column(1, "n", BIGINT), column(2, "k", data_type)), key=key, clustered_by="k", shards=6)
     layout = make_layout(definition)
     values = [value for edge in EDGES if (value := _by_row(edge, data_type)) is not None]
@@ -152,12 +157,12 @@ def _new_ids(count: int) -> list[str]:
 @pytest.mark.parametrize(
     "data_type", [DataType("object"), array_of(DataType("geo_point")), array_of(DATE), array_of(array_of(TEXT))]
 )
-def test_some_types_need_columns(data_type: DataType) -> None:
+def test_some_types_need_the_columnar_path(data_type: DataType) -> None:
     assert by_row(data_type) is None
 
 
-def test_points_and_vectors_have_their_numbers() -> None:
-    """A query can give them without: such a parameter is of whatever type is wanted."""
+def test_points_and_vectors_need_the_right_number_of_non_null_elements() -> None:
+    """A query can produce invalid ones, because such a parameter takes whatever type is wanted."""
     rows = pa.array([[1.0, 2.0], [None], None, [1.0, None], [1.0, 2.0, 3.0], []], pa.list_(pa.float64()))
     for data_type in (DataType("geo_point"), DataType("float_vector", length=2)):
         errors: dict[int, CrateError] = {}
@@ -165,8 +170,8 @@ def test_points_and_vectors_have_their_numbers() -> None:
         assert sorted(errors) == [1, 3, 4, 5]
 
 
-def test_a_long_whole_number_in_an_object_stays_one() -> None:
-    """The first makes a numeric part; of the next ones a cast has made numerics, which are texts elsewhere."""
+def test_a_very_large_integer_in_an_object_stays_an_integer() -> None:
+    """The first value creates a numeric key. A cast turns later ones into numerics, which are otherwise strings."""
     errors: dict[int, CrateError] = {}
     values, grown = fit_objects([{"n": 2**63}], name="o", data_type=object_of((), "dynamic"), errors=errors)
     assert fit_objects([{"n": str(2**63)}], name="o", data_type=grown, errors=errors) == (values, grown)

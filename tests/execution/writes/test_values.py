@@ -1,4 +1,4 @@
-"""Texts of whole columns, read by Arrow, are what a cast of each gives."""
+"""Tests that Arrow's conversion of a whole string column agrees with a SQL cast of each value."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.functions.test_parsing import LOOK_ALIKES, WRITTEN
 @example(text="2026-01-01 10Z")
 @example(text="2026-01-01T10:00:00+18:01")
 @example(text="2026-01-19")
-def test_a_timestamp_that_arrow_reads_is_what_the_cast_reads(text: str, data_type: DataType) -> None:
+def test_a_timestamp_that_arrow_parses_equals_the_result_of_the_cast(text: str, data_type: DataType) -> None:
     read = text_column(pa.array([text, None, "2026-01-01T00:00:00"]), data_type)
     if read is None:
         return
